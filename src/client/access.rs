@@ -35,7 +35,7 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn clients(&self) -> Result<ClientsForm, ClientError> {
-        self.look("/clients").await
+        self.get_json("/clients").await
     }
 
     /// Revokes a client's key, token or ticket.

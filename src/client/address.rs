@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_address_is_refused_with_a_sentence() {
+    fn invalid_address_is_refused_with_its_problem() {
         for (text, problem) in [
             ("", "must be like"),
             ("unix://", "needs a path"),

@@ -15,9 +15,9 @@ use super::request::{Call, Deadline, Repeat, with_causes};
 use super::{Address, ClientError, Decoded, Effect, KvClient, to_json};
 
 /// Timeout for the next chunk of a backup. A node with a slow disk may pause for a long time.
-const PIECE_TIMEOUT_MS: u64 = 30_000;
+const CHUNK_TIMEOUT_MS: u64 = 30_000;
 
-/// The most of `PIECE_TIMEOUT_MS` that is used up while this process is suspended, for example by Ctrl-Z.
+/// The most of `CHUNK_TIMEOUT_MS` that is used up while this process is suspended, for example by Ctrl-Z.
 const WAIT_STEP_MS: u64 = 1_000;
 
 /// Time to report the progress of a chain. A node answers within a second, and the next report follows in seconds.
@@ -111,7 +111,7 @@ impl KvClient {
     /// See [`ClientError`].
     pub async fn backup_catalog(&self, known: Option<u32>) -> Result<CatalogForm, ClientError> {
         let query = known.map(|known| format!("?known={known}")).unwrap_or_default();
-        self.look(format!("/backup/catalog{query}")).await
+        self.get_json(format!("/backup/catalog{query}")).await
     }
 
     /// Reports that a backup chain is restorable up to `behind` ago, for the status and the metrics.
@@ -132,7 +132,7 @@ impl KvClient {
     /// See [`ClientError`].
     pub async fn restore_step(&self, step: &RestoreStep) -> Result<Reply, ClientError> {
         let Decoded(reply): Decoded<Reply> = self.send_step(step).await?;
-        self.saw(reply.revision.into());
+        self.note_revision(reply.revision.into());
         Ok(reply)
     }
 
@@ -145,7 +145,7 @@ impl KvClient {
         step: &RestoreStep,
     ) -> Result<RestoreReplyForm, ClientError> {
         let reply: RestoreReplyForm = self.send_step(step).await?;
-        self.saw(Revision(reply.write.revision));
+        self.note_revision(Revision(reply.write.revision));
         Ok(reply)
     }
 
@@ -170,24 +170,24 @@ impl BackupBody {
         &self.address
     }
 
-    /// Returns the next chunk, or `None` at the end of the backup. It waits at most `PIECE_TIMEOUT_MS` for a chunk.
+    /// Returns the next chunk, or `None` at the end of the backup. It waits at most `CHUNK_TIMEOUT_MS` for a chunk.
     ///
     /// # Errors
     /// [`ClientError::BrokenOff`].
     pub async fn next_piece(&mut self) -> Result<Option<Bytes>, ClientError> {
         let broken_off = |reason| ClientError::BrokenOff { address: self.address.clone(), reason };
-        let bound_ms = PIECE_TIMEOUT_MS;
+        let timeout_ms = CHUNK_TIMEOUT_MS;
         loop {
-            let frame = within_running_time(bound_ms, self.body.frame()).await;
-            match frame.ok_or_else(|| broken_off(format!("no data arrived for {bound_ms} ms")))? {
+            let frame = within_running_time(timeout_ms, self.body.frame()).await;
+            match frame.ok_or_else(|| broken_off(format!("no data arrived for {timeout_ms} ms")))? {
                 None => return Ok(None),
                 Some(Err(error)) => return Err(broken_off(with_causes(&error))),
                 Some(Ok(frame)) => {
                     if let Some(reason) = frame.trailers_ref().and_then(|all| all.get(Self::ERROR_TRAILER)) {
                         return Err(broken_off(String::from_utf8_lossy(reason.as_bytes()).into_owned()));
                     }
-                    if let Ok(piece) = frame.into_data() {
-                        return Ok(Some(piece));
+                    if let Ok(chunk) = frame.into_data() {
+                        return Ok(Some(chunk));
                     }
                 }
             }
@@ -195,11 +195,11 @@ impl BackupBody {
     }
 }
 
-/// Waits for `work` until this process has run for `bound_ms`. A single timer would expire during a pause of the process, before the
+/// Waits for `work` until this process has run for `timeout_ms`. A single timer would expire during a pause of the process, before the
 /// connection could read what has arrived meanwhile.
-async fn within_running_time<T>(bound_ms: u64, work: impl Future<Output = T>) -> Option<T> {
+async fn within_running_time<T>(timeout_ms: u64, work: impl Future<Output = T>) -> Option<T> {
     let mut work = std::pin::pin!(work);
-    for _ in 0..bound_ms / WAIT_STEP_MS {
+    for _ in 0..timeout_ms / WAIT_STEP_MS {
         if let Ok(result) = tokio::time::timeout(Duration::from_millis(WAIT_STEP_MS), &mut work).await {
             return Some(result);
         }
@@ -215,8 +215,8 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn pause_of_the_process_does_not_use_up_the_time_for_a_piece() {
-        let mut waiting = Box::pin(within_running_time(PIECE_TIMEOUT_MS, std::future::pending::<()>()));
+    async fn pause_of_the_process_does_not_use_up_the_time_for_a_chunk() {
+        let mut waiting = Box::pin(within_running_time(CHUNK_TIMEOUT_MS, std::future::pending::<()>()));
         assert_eq!((&mut waiting).now_or_never(), None);
         tokio::time::advance(Duration::from_secs(120)).await;
         let resumed = Instant::now();

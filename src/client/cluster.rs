@@ -22,7 +22,7 @@ use super::{ClientError, Effect, KvClient, SLOW_ATTEMPT_TIMEOUT_MS, to_json};
 
 /// Timeout for one node to report its view of the cluster. It is short, so that a node that hangs leaves time to ask
 /// the others.
-const GLANCE_ATTEMPT_TIMEOUT_MS: u64 = 2_000;
+const NODE_VIEW_ATTEMPT_TIMEOUT_MS: u64 = 2_000;
 
 impl KvClient {
     /// The cluster as the answering node sees it.
@@ -30,7 +30,7 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn status(&self) -> Result<ClusterStatus, ClientError> {
-        self.glance("/cluster", None).await
+        self.get_node_view("/cluster", None).await
     }
 
     /// The cluster as the answering node sees it, with each member's own report.
@@ -38,7 +38,7 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn overview(&self) -> Result<ClusterOverview, ClientError> {
-        self.glance("/cluster", None).await
+        self.get_node_view("/cluster", None).await
     }
 
     /// Asks the answering node which failures the cluster would survive. It needs no leader.
@@ -46,7 +46,7 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn diagnose(&self) -> Result<Diagnosis, ClientError> {
-        self.glance("/doctor", None).await
+        self.get_node_view("/doctor", None).await
     }
 
     /// [`Self::overview`] with the times of the cluster's backups.
@@ -54,7 +54,7 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn overview_with_backups(&self) -> Result<WithBackups<ClusterOverview>, ClientError> {
-        self.glance("/cluster", None).await
+        self.get_node_view("/cluster", None).await
     }
 
     /// [`Self::diagnose`] with the times of the cluster's backups.
@@ -62,7 +62,7 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn diagnose_with_backups(&self) -> Result<WithBackups<Diagnosis>, ClientError> {
-        self.glance("/doctor", None).await
+        self.get_node_view("/doctor", None).await
     }
 
     /// Reports whether the answering node serves requests. An unhealthy node's report is a result, not an error.
@@ -70,7 +70,7 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn health(&self) -> Result<HealthForm, ClientError> {
-        self.glance("/health", Some(StatusCode::SERVICE_UNAVAILABLE)).await
+        self.get_node_view("/health", Some(StatusCode::SERVICE_UNAVAILABLE)).await
     }
 
     /// The answering node's ticket, and the nodes that it knows of.
@@ -78,7 +78,7 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn peers(&self) -> Result<PeersForm, ClientError> {
-        self.look("/peers").await
+        self.get_json("/peers").await
     }
 
     /// Adds the nodes with these tickets to the answering node's peers.
@@ -131,7 +131,7 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn tickets(&self) -> Result<Vec<OutstandingTicket>, ClientError> {
-        let TicketsForm { tickets } = self.look("/tickets").await?;
+        let TicketsForm { tickets } = self.get_json("/tickets").await?;
         Ok(tickets)
     }
 
@@ -214,19 +214,22 @@ impl KvClient {
         self.inner.http.call(&call).await
     }
 
-    pub(super) async fn look<R: DeserializeOwned>(&self, path: impl Into<Path>) -> Result<R, ClientError> {
+    pub(super) async fn get_json<R: DeserializeOwned>(
+        &self,
+        path: impl Into<Path>,
+    ) -> Result<R, ClientError> {
         self.send(self.call(Method::GET, path, Bytes::new(), Repeat::Concurrently)).await
     }
 
     /// Reads one node's view, which includes only what it learns from other nodes within a second. A ready node is
     /// preferred.
-    async fn glance<R: DeserializeOwned>(
+    async fn get_node_view<R: DeserializeOwned>(
         &self,
         path: &'static str,
         also_answer: Option<StatusCode>,
     ) -> Result<R, ClientError> {
         let call = self.call(Method::GET, path, Bytes::new(), Repeat::Freely);
-        let attempt_timeout = Duration::from_millis(GLANCE_ATTEMPT_TIMEOUT_MS);
+        let attempt_timeout = Duration::from_millis(NODE_VIEW_ATTEMPT_TIMEOUT_MS);
         self.send(Call { also_answer, attempt_timeout, probes_first: true, ..call }).await
     }
 

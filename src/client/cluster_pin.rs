@@ -13,7 +13,7 @@ use hyper::header::HeaderValue;
 
 use super::{Address, BuildError, KnownClusters};
 use crate::cluster_header::ClusterHeader;
-use crate::error::Stray;
+use crate::error::ClusterMismatch;
 
 /// Timeout for saving the ID of the cluster that answered. If the ID is not saved, the next process accepts any
 /// cluster.
@@ -22,9 +22,9 @@ const REMEMBER_TIMEOUT_MS: u64 = 1_000;
 /// The client's cluster: the configured one, else the remembered one, else the first that a response names. It never
 /// changes.
 #[derive(Debug, Default)]
-pub(super) struct HeldCluster {
-    held: OnceLock<ClusterHeader>,
-    /// Whether `held` was remembered from an earlier process, and not given by the caller.
+pub(super) struct PinnedCluster {
+    pinned: OnceLock<ClusterHeader>,
+    /// Whether `pinned` was remembered from an earlier process, and not given by the caller.
     is_remembered: bool,
     memory: Option<Memory>,
 }
@@ -37,52 +37,52 @@ struct Memory {
     /// Set by the first response from the pinned cluster.
     has_answered: AtomicBool,
     /// Set when the client begins to save the ID. It tries only once.
-    is_settled: AtomicBool,
+    has_tried_saving: AtomicBool,
 }
 
-impl HeldCluster {
-    /// Pins the cluster `told`, or else the cluster that is remembered for these addresses, if there is one.
+impl PinnedCluster {
+    /// Pins the cluster `given`, or else the cluster that is remembered for these addresses, if there is one.
     ///
     /// # Errors
     /// [`BuildError::SeveralClusters`] if more than one is known there.
     pub(super) fn new(
-        told: Option<ClusterId>,
+        given: Option<ClusterId>,
         known: Option<KnownClusters>,
         addresses: &[Address],
     ) -> Result<Self, BuildError> {
-        let remembered = match (&known, told) {
+        let remembered = match (&known, given) {
             (Some(known), None) => remembered(known, addresses)?,
             _ => None,
         };
-        let held = told.or(remembered).map(|id| OnceLock::from(ClusterHeader::new(id)));
+        let pinned = given.or(remembered).map(|id| OnceLock::from(ClusterHeader::new(id)));
         let memory = known.map(|known| Memory {
             known,
             addresses: addresses.to_vec(),
             has_answered: AtomicBool::new(false),
-            is_settled: AtomicBool::new(false),
+            has_tried_saving: AtomicBool::new(false),
         });
-        Ok(Self { held: held.unwrap_or_default(), is_remembered: remembered.is_some(), memory })
+        Ok(Self { pinned: pinned.unwrap_or_default(), is_remembered: remembered.is_some(), memory })
     }
 
     /// The ID of the pinned cluster, or `None` if no cluster is pinned yet.
     pub(super) fn id(&self) -> Option<ClusterId> {
-        self.held.get().map(ClusterHeader::id)
+        self.pinned.get().map(ClusterHeader::id)
     }
 
     /// The value of the cluster header for requests.
     pub(super) fn header(&self) -> Option<&HeaderValue> {
-        self.held.get().map(ClusterHeader::value)
+        self.pinned.get().map(ClusterHeader::value)
     }
 
     /// Returns the mismatch if a response names another cluster than the pinned one. If none is pinned yet, it pins the
     /// named cluster. A node names no cluster if it belongs to none, or if its backend has no cluster IDs.
-    pub(super) fn look_at(&self, headers: &HeaderMap) -> Option<Stray> {
-        let said = headers.get(ClusterHeader::NAME)?;
-        if self.held.get().is_none_or(|held| held.value() != said) {
-            let found = said.to_str().ok()?.parse().ok()?;
-            let asked = self.held.get_or_init(|| ClusterHeader::new(found)).id();
+    pub(super) fn check_response(&self, headers: &HeaderMap) -> Option<ClusterMismatch> {
+        let named = headers.get(ClusterHeader::NAME)?;
+        if self.pinned.get().is_none_or(|pinned| pinned.value() != named) {
+            let found = named.to_str().ok()?.parse().ok()?;
+            let asked = self.pinned.get_or_init(|| ClusterHeader::new(found)).id();
             if asked != found {
-                return Some(Stray { asked, found, is_remembered: self.is_remembered });
+                return Some(ClusterMismatch { asked, found, is_remembered: self.is_remembered });
             }
         }
         if let Some(memory) = &self.memory {
@@ -96,15 +96,17 @@ impl HeldCluster {
     /// not pinned.
     pub(super) async fn remember(&self) {
         let (Some(memory), Some(cluster_id)) = (&self.memory, self.id()) else { return };
-        if !memory.has_answered.load(Ordering::Relaxed) || memory.is_settled.swap(true, Ordering::Relaxed) {
+        if !memory.has_answered.load(Ordering::Relaxed)
+            || memory.has_tried_saving.swap(true, Ordering::Relaxed)
+        {
             return;
         }
         let (known, addresses) = (memory.known.clone(), memory.addresses.clone());
         let noted = tokio::task::spawn_blocking(move || {
             addresses.iter().try_for_each(|address| known.note(address, cluster_id))
         });
-        let bound = Duration::from_millis(REMEMBER_TIMEOUT_MS);
-        match tokio::time::timeout(bound, noted).await {
+        let limit = Duration::from_millis(REMEMBER_TIMEOUT_MS);
+        match tokio::time::timeout(limit, noted).await {
             Ok(Ok(Ok(()))) => {}
             Ok(Ok(Err(error))) => tracing::debug!("cannot save the cluster ID: {error}"),
             Ok(Err(_)) | Err(_) => tracing::debug!("cannot save the cluster ID: the write timed out"),

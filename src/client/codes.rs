@@ -21,10 +21,10 @@ const OF_A_NODE: [&str; 3] = ["node_unreachable", "node_silent", "node_busy"];
 
 /// Whether the cluster was unable to serve the request, as opposed to refusing it.
 pub(super) fn is_unavailable(code: &str) -> bool {
-    may_pass(code) || OF_A_NODE.contains(&code)
+    is_retryable(code) || OF_A_NODE.contains(&code)
 }
 
 /// Whether a retry may succeed.
-pub(crate) fn may_pass(code: &str) -> bool {
+pub(crate) fn is_retryable(code: &str) -> bool {
     KvError::TRANSIENT_CODES.contains(&code) || TRANSIENT.contains(&code) || UNCERTAIN.contains(&code)
 }

@@ -9,7 +9,7 @@ use crate::codes::NO_QUORUM;
 use crate::unix_socket::{denial, is_denial};
 
 /// Codes whose error message already says that the outcome is unknown.
-const SAY_SO: [&str; 2] = ["outcome_unknown", "timeout"];
+const UNKNOWN_OUTCOME_CODES: [&str; 2] = ["outcome_unknown", "timeout"];
 
 /// Advice for when the cluster that answers is not the remembered one.
 const CHANGED_CLUSTER_ACTION: &str = "the node has probably lost its data directory and bootstrapped a new, empty cluster. Stop it, then put the directory back, or remove the node and let it join again. If you expect the new cluster, as after `aspen-node recover`, confirm its ID once";
@@ -51,7 +51,7 @@ pub enum Effect {
 pub enum ClientError {
     /// A node refused the request, or could not serve it before the timeout. Nothing was changed, unless
     /// `outcome_unknown` is set.
-    #[error("{}{}", .error.message, unsaid(error, *.outcome_unknown))]
+    #[error("{}{}", .error.message, unknown_unless_stated(error, *.outcome_unknown))]
     Refused {
         /// The node's error: its code, message and advice.
         error: Box<ErrorBody>,
@@ -244,9 +244,9 @@ impl ClientError {
     }
 
     /// Adds the failure at an address where nothing answered.
-    pub(super) fn beside(mut self, silence: &Option<String>) -> Self {
+    pub(super) fn with_failure_elsewhere(mut self, failure: &Option<String>) -> Self {
         if let Self::OtherCluster { elsewhere, .. } = &mut self {
-            elsewhere.clone_from(silence);
+            elsewhere.clone_from(failure);
         }
         self
     }
@@ -291,8 +291,8 @@ fn unknown(outcome_unknown: Option<Effect>) -> &'static str {
 }
 
 /// Returns the note that the outcome is unknown, unless the node's message already says so.
-fn unsaid(error: &ErrorBody, outcome_unknown: Option<Effect>) -> &'static str {
-    if SAY_SO.contains(&error.code.as_str()) { "" } else { unknown(outcome_unknown) }
+fn unknown_unless_stated(error: &ErrorBody, outcome_unknown: Option<Effect>) -> &'static str {
+    if UNKNOWN_OUTCOME_CODES.contains(&error.code.as_str()) { "" } else { unknown(outcome_unknown) }
 }
 
 fn unreached(tried: &[Address], waited_ms: u64, reason: &str) -> String {
@@ -309,7 +309,7 @@ fn list(tried: &[Address]) -> String {
 
 /// The client's cluster, and the different cluster that a response named.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Stray {
+pub(super) struct ClusterMismatch {
     pub(super) asked: ClusterId,
     pub(super) found: ClusterId,
     /// Whether `asked` was remembered from an earlier process.

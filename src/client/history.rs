@@ -15,7 +15,7 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`]. It needs cluster version 4, and a history that reaches back so far.
     pub async fn revision_at(&self, time_ms: u64) -> Result<RevisionAtForm, ClientError> {
-        self.look(format!("/revision?at_ms={time_ms}")).await
+        self.get_json(format!("/revision?at_ms={time_ms}")).await
     }
 
     /// Like [`Self::revision_at`], for the time `ago` before the present on the cluster's clock.
@@ -39,7 +39,7 @@ impl KvClient {
         from: Revision,
         to: Revision,
     ) -> Result<RevisionTimesForm, ClientError> {
-        self.look(format!("/revision-times?from={from}&to={to}")).await
+        self.get_json(format!("/revision-times?from={from}&to={to}")).await
     }
 
     /// One page of the changes of a key or a prefix, the oldest first.

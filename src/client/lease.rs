@@ -66,7 +66,7 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn lease(&self, lease: u64) -> Result<LeaseLeftForm, ClientError> {
-        self.look(format!("/leases/{lease}?encoding=base64")).await
+        self.get_json(format!("/leases/{lease}?encoding=base64")).await
     }
 
     /// The ids of all leases.
@@ -74,7 +74,7 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn leases(&self) -> Result<Vec<u64>, ClientError> {
-        let LeasesForm { leases } = self.look("/leases").await?;
+        let LeasesForm { leases } = self.get_json("/leases").await?;
         Ok(leases)
     }
 

@@ -11,7 +11,7 @@
 //! cluster, such as a node that lost its data directory and bootstrapped a new cluster.
 //!
 //! # Invariants
-//! Every call ends within the client's timeout. A client has at most `LANES_MAX_COUNT` writes in flight. Its clones
+//! Every call ends within the client's timeout. A client has at most `SESSION_SLOTS_MAX_COUNT` writes in flight. Its clones
 //! share that limit, the connections and the sessions.
 
 mod access;
@@ -65,9 +65,9 @@ pub use login::Login;
 pub use watch::{Changes, Watch};
 
 use self::address::Targets;
-use self::cluster_pin::HeldCluster;
-use self::request::{Call, Deadline, Http, Patience, Repeat};
-use self::session_pool::{LANES_MAX_COUNT, Lane, Lanes};
+use self::cluster_pin::PinnedCluster;
+use self::request::{Call, Deadline, Http, Repeat, RetryBudget};
+use self::session_pool::{SESSION_SLOTS_MAX_COUNT, SessionPool, SessionSlot};
 use crate::tls::{Connector, TlsFiles};
 use crate::token::HttpToken;
 use aspen_model::json::{Encoding, ReadForm, ReadReplyForm, WriteForm, WriteReplyForm};
@@ -107,7 +107,7 @@ pub struct KvClient {
 #[derive(Debug)]
 struct Inner {
     http: Http,
-    lanes: Lanes,
+    sessions: SessionPool,
     /// The newest revision that this client has seen.
     seen: AtomicU64,
     timeout: Duration,
@@ -125,7 +125,7 @@ pub struct KvClientBuilder {
     tls: TlsFiles,
     connector: Option<Connector>,
     timeout: Option<Duration>,
-    patience: Option<Patience>,
+    retry_budget: Option<RetryBudget>,
 }
 
 // The connector's trait objects would cost the builder these two auto traits. The builder only stores the connector, so
@@ -207,13 +207,13 @@ impl KvClientBuilder {
     /// Fails early if no address accepts connections, or if no answering node finds a quorum. This suits interactive
     /// use, in which a prompt error is more useful than a long wait.
     pub fn impatient(mut self) -> Self {
-        self.patience = Some(Patience::OF_PEOPLE);
+        self.retry_budget = Some(RetryBudget::INTERACTIVE);
         self
     }
 
     /// Like [`KvClientBuilder::impatient`] if there is no quorum, but waits five seconds for a node that is starting.
     pub fn impatient_without_quorum(mut self) -> Self {
-        self.patience = Some(Patience::OF_SCRIPTS);
+        self.retry_budget = Some(RetryBudget::FOR_SCRIPTS);
         self
     }
 
@@ -222,16 +222,16 @@ impl KvClientBuilder {
     /// # Errors
     /// [`BuildError`].
     pub fn build(self) -> Result<KvClient, BuildError> {
-        let cluster = HeldCluster::new(self.cluster_id, self.known_clusters, &self.addresses)?;
+        let cluster = PinnedCluster::new(self.cluster_id, self.known_clusters, &self.addresses)?;
         let connector = self.connector.map_or_else(|| Connector::new(&self.tls, &self.addresses), Ok)?;
         let targets = Targets::new(self.addresses).ok_or(BuildError::NoAddress)?;
-        let patience = self.patience.unwrap_or(Patience::OF_PROGRAMS);
+        let retry_budget = self.retry_budget.unwrap_or(RetryBudget::FOR_PROGRAMS);
         let timeout = |default_ms| self.timeout.unwrap_or(Duration::from_millis(default_ms));
         let inner = Inner {
             timeout: timeout(TIMEOUT_MS),
             slow_timeout: timeout(SLOW_TIMEOUT_MS),
-            http: Http::new(targets, self.token, self.login, cluster, patience, connector),
-            lanes: Lanes::new(),
+            http: Http::new(targets, self.token, self.login, cluster, retry_budget, connector),
+            sessions: SessionPool::new(),
             seen: AtomicU64::new(0),
         };
         Ok(KvClient { inner: Arc::new(inner) })
@@ -293,7 +293,7 @@ impl KvClient {
     async fn send_read(&self, form: &ReadForm, deadline: Deadline) -> Result<ReadReply, ClientError> {
         let call = Call::new(Method::POST, "/read", to_json(form), Repeat::Concurrently, deadline);
         let Decoded(reply): Decoded<ReadReply> = self.inner.http.call(&call).await?;
-        self.saw(reply.revision);
+        self.note_revision(reply.revision);
         Ok(reply)
     }
 
@@ -418,27 +418,28 @@ impl KvClient {
             return self.send_write(&request, deadline).await;
         }
         if self.seen() == Revision::default() {
-            self.see_a_revision(deadline).await?;
+            self.learn_a_revision(deadline).await?;
         }
-        let lane = tokio::time::timeout_at(deadline.at, self.inner.lanes.take());
-        let lane = lane
-            .await
-            .map_err(|_| ClientError::Busy { in_work: LANES_MAX_COUNT, waited_ms: deadline.waited_ms() })?;
-        let result = self.write_in(&lane, request, deadline).await;
+        let slot = tokio::time::timeout_at(deadline.at, self.inner.sessions.take());
+        let slot = slot.await.map_err(|_| ClientError::Busy {
+            in_work: SESSION_SLOTS_MAX_COUNT,
+            waited_ms: deadline.waited_ms(),
+        })?;
+        let result = self.write_in(&slot, request, deadline).await;
         if !result.as_ref().is_err_and(ClientError::is_outcome_unknown) {
-            self.inner.lanes.settle(lane);
+            self.inner.sessions.settle(slot);
         }
         result
     }
 
     /// Reads a revision from any member before the first write. A cluster that has forgotten sessions accepts the retry
     /// of a write only if the client had seen a revision before the first attempt.
-    async fn see_a_revision(&self, deadline: Deadline) -> Result<(), ClientError> {
+    async fn learn_a_revision(&self, deadline: Deadline) -> Result<(), ClientError> {
         let read = RangeRequest { serializable: true, ..RangeRequest::get(next_key(b"")) };
         match self.read_until(read, deadline).await {
             // A client that is limited to some keys may not read this one.
             Err(ClientError::Refused { error, .. }) if error.code == "permission_denied" => {
-                self.saw(Revision(self.health().await?.revision));
+                self.note_revision(Revision(self.health().await?.revision));
                 Ok(())
             }
             result => result.map(drop),
@@ -449,18 +450,18 @@ impl KvClient {
     /// can have taken effect, the write is sent again with a newer `since`.
     async fn write_in(
         &self,
-        lane: &Lane<'_>,
+        slot: &SessionSlot<'_>,
         request: Request,
         deadline: Deadline,
     ) -> Result<Reply, ClientError> {
         let mut since = self.seen();
         for _ in 0..SINCE_MAX_RETRIES {
-            match self.send_write(&request.clone().within(lane.session(since)), deadline).await {
+            match self.send_write(&request.clone().within(slot.session(since)), deadline).await {
                 Err(error) => since = newer_since(&error).ok_or(error)?,
                 result => return result,
             }
         }
-        self.send_write(&request.within(lane.session(since)), deadline).await
+        self.send_write(&request.within(slot.session(since)), deadline).await
     }
 
     async fn send_write(&self, request: &Request, deadline: Deadline) -> Result<Reply, ClientError> {
@@ -472,7 +473,7 @@ impl KvClient {
             call.probes_first = true;
         }
         let Decoded(reply): Decoded<Reply> = self.inner.http.call(&call).await?;
-        self.saw(reply.revision.into());
+        self.note_revision(reply.revision.into());
         Ok(reply)
     }
 
@@ -480,7 +481,7 @@ impl KvClient {
         Revision(self.inner.seen.load(Ordering::Relaxed))
     }
 
-    fn saw(&self, revision: Revision) {
+    fn note_revision(&self, revision: Revision) {
         self.inner.seen.fetch_max(revision.0, Ordering::Relaxed);
     }
 }

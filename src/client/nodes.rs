@@ -16,7 +16,7 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn node_report(&self, node_id: NodeId) -> Result<NodeReport, ClientError> {
-        self.look(format!("/nodes/{node_id}")).await
+        self.get_json(format!("/nodes/{node_id}")).await
     }
 
     /// Makes a node take a snapshot of its state, and waits until it is done.
@@ -72,7 +72,7 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn support_bundle_of(&self, node_id: NodeId) -> Result<serde_json::Value, ClientError> {
-        self.look(format!("/nodes/{node_id}/support-bundle")).await
+        self.get_json(format!("/nodes/{node_id}/support-bundle")).await
     }
 
     async fn operate<R: DeserializeOwned>(

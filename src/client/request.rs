@@ -22,8 +22,8 @@ use self::connections::{Connections, Pool};
 use super::address::Targets;
 use super::{Address, AnyConnector, Effect};
 use crate::cluster_header::ClusterHeader;
-use crate::cluster_pin::HeldCluster;
-use crate::error::Stray;
+use crate::cluster_pin::PinnedCluster;
+use crate::error::ClusterMismatch;
 use crate::gateway::Subject;
 use crate::login::Login;
 use crate::retry::Attempt;
@@ -136,7 +136,7 @@ impl Call {
 
 /// How long a call keeps retrying after failures that a retry is unlikely to resolve.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Patience {
+pub(super) struct RetryBudget {
     /// The limit while no address accepts connections.
     pub(super) absent: Duration,
     /// The limit while no answering node finds a quorum. A node waits [`limits::REQUEST_TIMEOUT_MS`] for one before it
@@ -144,19 +144,19 @@ pub(super) struct Patience {
     pub(super) without_quorum: Duration,
 }
 
-impl Patience {
+impl RetryBudget {
     /// For programs, which should outlast a node's restart, or an election in a cluster that spans sites.
-    pub(super) const OF_PROGRAMS: Self =
+    pub(super) const FOR_PROGRAMS: Self =
         Self { absent: Duration::from_millis(ABSENT_TIMEOUT_MS), without_quorum: Duration::MAX };
 
     /// For interactive use, in which a prompt error is more useful than a long wait.
-    pub(super) const OF_PEOPLE: Self = Self {
+    pub(super) const INTERACTIVE: Self = Self {
         absent: Duration::from_millis(ABSENT_SHORT_TIMEOUT_MS),
         without_quorum: Duration::from_millis(QUORUM_SHORT_TIMEOUT_MS),
     };
 
     /// For scripts, which may have started the node a moment ago.
-    pub(super) const OF_SCRIPTS: Self = Self { absent: Self::OF_PROGRAMS.absent, ..Self::OF_PEOPLE };
+    pub(super) const FOR_SCRIPTS: Self = Self { absent: Self::FOR_PROGRAMS.absent, ..Self::INTERACTIVE };
 }
 
 /// When a call began, and when it ends.
@@ -192,8 +192,8 @@ pub(super) struct Http {
     token: Option<HttpToken>,
     login: Option<Login>,
     targets: Targets,
-    cluster: HeldCluster,
-    patience: Patience,
+    cluster: PinnedCluster,
+    retry_budget: RetryBudget,
 }
 
 impl Http {
@@ -201,8 +201,8 @@ impl Http {
         targets: Targets,
         token: Option<HttpToken>,
         login: Option<Login>,
-        cluster: HeldCluster,
-        patience: Patience,
+        cluster: PinnedCluster,
+        retry_budget: RetryBudget,
         connector: Connector,
     ) -> Self {
         Self {
@@ -211,7 +211,7 @@ impl Http {
             login,
             targets,
             cluster,
-            patience,
+            retry_budget,
         }
     }
 
@@ -231,11 +231,11 @@ impl Http {
         let connection = capture_connection(&mut request);
         let exchange = async {
             let response = pool.request(request).await.map_err(|error| failure(&error))?;
-            let stray = self.cluster.look_at(response.headers()).filter(|_| !call.of_any_cluster);
-            if call.is_stream && stray.is_none() && response.status().is_success() {
+            let mismatch = self.cluster.check_response(response.headers()).filter(|_| !call.of_any_cluster);
+            if call.is_stream && mismatch.is_none() && response.status().is_success() {
                 return Ok(Attempt::Opened(response.into_body()));
             }
-            take(response, stray, on_data).await
+            read_body(response, mismatch, on_data).await
         };
         let until = call.deadline.at.min(Instant::now() + call.attempt_timeout);
         match tokio::time::timeout_at(until, exchange).await {
@@ -285,15 +285,15 @@ fn failure(error: &hyper_util::client::legacy::Error) -> Attempt {
 }
 
 /// Reads the body of a response, up to `REPLY_MAX_BYTES`. It calls `on_data` for each chunk.
-async fn take(
+async fn read_body(
     response: Response<Incoming>,
-    stray: Option<Stray>,
+    mismatch: Option<ClusterMismatch>,
     on_data: impl Fn(),
 ) -> Result<Attempt, Attempt> {
     let status = response.status();
-    if let Some(stray) = stray.filter(|_| status.is_success()) {
+    if let Some(mismatch) = mismatch.filter(|_| status.is_success()) {
         // The body is not needed: the status already shows that the other cluster ran the request.
-        return Ok(Attempt::Astray { stray, status, body: Bytes::new() });
+        return Ok(Attempt::OtherCluster { mismatch, status, body: Bytes::new() });
     }
     let body = Limited::new(
         response.into_body().map_frame(move |frame| {
@@ -304,8 +304,8 @@ async fn take(
     );
     let body = body.collect().await.map_err(|error| Attempt::NoAnswer { reason: error.to_string() })?;
     let body = body.to_bytes();
-    Ok(match stray {
-        Some(stray) => Attempt::Astray { stray, status, body },
+    Ok(match mismatch {
+        Some(mismatch) => Attempt::OtherCluster { mismatch, status, body },
         None => Attempt::Answered { status, body },
     })
 }

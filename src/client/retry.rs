@@ -11,8 +11,8 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 
 use super::address::hinted;
 use super::{Address, ClientError};
-use crate::codes::{NO_QUORUM, REMOVED, UNCERTAIN, may_pass};
-use crate::error::Stray;
+use crate::codes::{NO_QUORUM, REMOVED, UNCERTAIN, is_retryable};
+use crate::error::ClusterMismatch;
 use crate::unix_socket::is_denial;
 
 /// Transient codes that a retry at the same node will not resolve. Only another node may succeed.
@@ -23,7 +23,7 @@ pub(super) enum Attempt {
     /// A server sent a complete response.
     Answered { status: StatusCode, body: Bytes },
     /// A node of another cluster answered.
-    Astray { stray: Stray, status: StatusCode, body: Bytes },
+    OtherCluster { mismatch: ClusterMismatch, status: StatusCode, body: Bytes },
     /// A node has begun to send the stream that was asked for.
     Opened(Incoming),
     /// No node received the request.
@@ -39,13 +39,13 @@ impl Attempt {
     }
 
     /// Whether the request may have reached a node of the client's cluster, or a proxy in front of one.
-    pub(super) fn was_heard(&self) -> bool {
-        !matches!(self, Self::NotSent { .. } | Self::Astray { .. })
+    pub(super) fn has_reached_node(&self) -> bool {
+        !matches!(self, Self::NotSent { .. } | Self::OtherCluster { .. })
     }
 }
 
 /// The next step after an attempt.
-pub(super) enum Verdict<R> {
+pub(super) enum RetryDecision<R> {
     /// The request has succeeded.
     Done(R),
     /// A retry would fail in the same way. `unsure` is set if the request may have taken effect.
@@ -56,7 +56,7 @@ pub(super) enum Verdict<R> {
 
 /// How likely a retry at the same node is to succeed, in ascending order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Hope {
+pub(super) enum RetryOutlook {
     /// Waiting does not help, for example if the cluster is not bootstrapped, the node was removed, or the socket
     /// denies this user.
     #[default]
@@ -86,25 +86,25 @@ impl Again {
     }
 
     /// How likely a retry at the same node is to succeed.
-    pub(super) fn hope(&self) -> Hope {
+    pub(super) fn outlook(&self) -> RetryOutlook {
         match &self.error {
-            Some(error) if LASTING.contains(&error.code()) || !error.is_unavailable() => Hope::None,
-            Some(error) if [NO_QUORUM, "read_timed_out"].contains(&error.code()) => Hope::Little,
-            None if is_denial(&self.reason) => Hope::None,
+            Some(error) if LASTING.contains(&error.code()) || !error.is_unavailable() => RetryOutlook::None,
+            Some(error) if [NO_QUORUM, "read_timed_out"].contains(&error.code()) => RetryOutlook::Little,
+            None if is_denial(&self.reason) => RetryOutlook::None,
             // No node received the request.
-            None if !self.unsure => Hope::Little,
-            _ => Hope::Fair,
+            None if !self.unsure => RetryOutlook::Little,
+            _ => RetryOutlook::Fair,
         }
     }
 
     /// Whether a node answered that is still a member of the client's cluster, and so may serve later.
     pub(super) fn is_from_member(&self) -> bool {
         matches!(&self.error, Some(ClientError::Refused { error, .. })
-            if may_pass(&error.code) && !["not_initialized", REMOVED].contains(&error.code.as_str()))
+            if is_retryable(&error.code) && !["not_initialized", REMOVED].contains(&error.code.as_str()))
     }
 
     /// Whether it was another cluster that answered.
-    pub(super) fn is_stray(&self) -> bool {
+    pub(super) fn is_from_other_cluster(&self) -> bool {
         matches!(self.error, Some(ClientError::OtherCluster { .. }))
     }
 }
@@ -114,22 +114,25 @@ pub(super) fn judge<R: DeserializeOwned>(
     also_answer: Option<StatusCode>,
     address: &Address,
     attempt: Attempt,
-) -> Verdict<R> {
-    let again = |reason, unsure| Verdict::Again(Again { error: None, reason, leader: None, unsure });
+) -> RetryDecision<R> {
+    let again = |reason, unsure| RetryDecision::Again(Again { error: None, reason, leader: None, unsure });
     let (status, body) = match attempt {
         Attempt::NotSent { reason } => return again(reason, false),
         Attempt::NoAnswer { reason } => return again(reason, true),
-        Attempt::Astray { stray, status, body } => return astray(address, stray, status, &body),
+        Attempt::OtherCluster { mismatch, status, body } => {
+            return judge_other_cluster(address, mismatch, status, &body);
+        }
         Attempt::Answered { status, body } => (status, body),
         Attempt::Opened(_) => unreachable!("only a call for a stream opens one"),
     };
     let refusal = serde_json::from_slice::<ErrorForm>(&body);
     if status.is_success() || (also_answer == Some(status) && refusal.is_err()) {
         return match serde_json::from_slice(&body) {
-            Ok(reply) => Verdict::Done(reply),
-            Err(error) => {
-                Verdict::Fail { error: not_understood(address, status, error.to_string()), unsure: true }
-            }
+            Ok(reply) => RetryDecision::Done(reply),
+            Err(error) => RetryDecision::Fail {
+                error: not_understood(address, status, error.to_string()),
+                unsure: true,
+            },
         };
     }
     match refusal {
@@ -138,10 +141,10 @@ pub(super) fn judge<R: DeserializeOwned>(
         Err(_) if status.is_server_error() => {
             let reason = "the body is not an Aspen error".to_owned();
             let error = Some(not_understood(address, status, reason.clone()));
-            Verdict::Again(Again { error, reason, leader: None, unsure: true })
+            RetryDecision::Again(Again { error, reason, leader: None, unsure: true })
         }
         Err(error) => {
-            Verdict::Fail { error: not_understood(address, status, error.to_string()), unsure: false }
+            RetryDecision::Fail { error: not_understood(address, status, error.to_string()), unsure: false }
         }
     }
 }
@@ -151,14 +154,14 @@ pub(super) fn judge_stream(
     _: Option<StatusCode>,
     address: &Address,
     attempt: Attempt,
-) -> Verdict<(Address, Incoming)> {
+) -> RetryDecision<(Address, Incoming)> {
     if let Attempt::Opened(body) = attempt {
-        return Verdict::Done((address.clone(), body));
+        return RetryDecision::Done((address.clone(), body));
     }
     match judge::<IgnoredAny>(None, address, attempt) {
-        Verdict::Done(_) => unreachable!("a success opens the stream"),
-        Verdict::Fail { error, unsure } => Verdict::Fail { error, unsure },
-        Verdict::Again(again) => Verdict::Again(again),
+        RetryDecision::Done(_) => unreachable!("a success opens the stream"),
+        RetryDecision::Fail { error, unsure } => RetryDecision::Fail { error, unsure },
+        RetryDecision::Again(again) => RetryDecision::Again(again),
     }
 }
 
@@ -167,25 +170,35 @@ pub(super) fn judge_membership(
     _: Option<StatusCode>,
     address: &Address,
     attempt: Attempt,
-) -> Verdict<Address> {
+) -> RetryDecision<Address> {
     if let Attempt::Answered { body, .. } = attempt
         && let Ok(answer) = serde_json::from_slice::<serde_json::Value>(&body)
         && !matches!(answer["state"].as_str(), Some("waiting_for_init" | REMOVED))
     {
-        return Verdict::Done(address.clone());
+        return RetryDecision::Done(address.clone());
     }
-    Verdict::Again(Again { error: None, reason: "no member answers".to_owned(), leader: None, unsure: false })
+    RetryDecision::Again(Again {
+        error: None,
+        reason: "no member answers".to_owned(),
+        leader: None,
+        unsure: false,
+    })
 }
 
 /// Judges a response from another cluster, which is always a failure. The response matters only for whether that
 /// cluster ran the request, which can happen if it was sent before the client knew its own cluster's ID.
-fn astray<R>(address: &Address, stray: Stray, status: StatusCode, body: &[u8]) -> Verdict<R> {
+fn judge_other_cluster<R>(
+    address: &Address,
+    mismatch: ClusterMismatch,
+    status: StatusCode,
+    body: &[u8],
+) -> RetryDecision<R> {
     let refusal = serde_json::from_slice::<ErrorForm>(body).ok();
     let unsure = match refusal.map(|form| judge_refusal::<R>(address, form.error)) {
-        Some(Verdict::Fail { unsure, .. } | Verdict::Again(Again { unsure, .. })) => unsure,
-        Some(Verdict::Done(_)) | None => status.is_success() || status.is_server_error(),
+        Some(RetryDecision::Fail { unsure, .. } | RetryDecision::Again(Again { unsure, .. })) => unsure,
+        Some(RetryDecision::Done(_)) | None => status.is_success() || status.is_server_error(),
     };
-    let Stray { asked, found, is_remembered } = stray;
+    let ClusterMismatch { asked, found, is_remembered } = mismatch;
     let error = ClientError::OtherCluster {
         address: address.clone(),
         asked,
@@ -194,21 +207,21 @@ fn astray<R>(address: &Address, stray: Stray, status: StatusCode, body: &[u8]) -
         elsewhere: None,
         outcome_unknown: None,
     };
-    Verdict::Again(Again { unsure, ..Again::after(error) })
+    RetryDecision::Again(Again { unsure, ..Again::after(error) })
 }
 
-fn judge_refusal<R>(address: &Address, error: ErrorBody) -> Verdict<R> {
+fn judge_refusal<R>(address: &Address, error: ErrorBody) -> RetryDecision<R> {
     let leader = error.leader.as_ref().and_then(|leader| leader.http_addr);
     let leader = leader.and_then(|http_addr| hinted(address, http_addr));
     let reason = format!("{}: {}", error.code, error.message);
     let unsure = UNCERTAIN.contains(&error.code.as_str());
-    let may_pass = may_pass(&error.code);
+    let is_retryable = is_retryable(&error.code);
     let address = address.clone();
     let error = ClientError::Refused { error: Box::new(error), address, outcome_unknown: None };
-    if may_pass {
-        Verdict::Again(Again { error: Some(error), reason, leader, unsure })
+    if is_retryable {
+        RetryDecision::Again(Again { error: Some(error), reason, leader, unsure })
     } else {
-        Verdict::Fail { error, unsure: false }
+        RetryDecision::Fail { error, unsure: false }
     }
 }
 

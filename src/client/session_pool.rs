@@ -6,7 +6,7 @@
 //! discarded, because the write may still arrive.
 //!
 //! # Invariants
-//! At most `LANES_MAX_COUNT` slots are taken at a time. Further writes wait for one.
+//! At most `SESSION_SLOTS_MAX_COUNT` slots are taken at a time. Further writes wait for one.
 
 use std::sync::Mutex;
 
@@ -15,14 +15,14 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use uuid::Uuid;
 
 /// The most writes that one client has in flight. Each needs a session of its own in the cluster.
-pub(super) const LANES_MAX_COUNT: usize = 256;
+pub(super) const SESSION_SLOTS_MAX_COUNT: usize = 256;
 
-const _: () = assert!((LANES_MAX_COUNT as u64) * 8 < limits::SESSIONS_MAX_COUNT);
+const _: () = assert!((SESSION_SLOTS_MAX_COUNT as u64) * 8 < limits::SESSIONS_MAX_COUNT);
 
 #[derive(Debug)]
-pub(super) struct Lanes {
+pub(super) struct SessionPool {
     idle: Mutex<Vec<Session>>,
-    slots: Semaphore,
+    permits: Semaphore,
 }
 
 #[derive(Debug)]
@@ -33,29 +33,29 @@ struct Session {
 
 /// A permit for one write in flight, with its session. Dropping the slot discards the session.
 #[derive(Debug)]
-pub(super) struct Lane<'a> {
+pub(super) struct SessionSlot<'a> {
     session: Session,
-    _slot: SemaphorePermit<'a>,
+    _permit: SemaphorePermit<'a>,
 }
 
-impl Lanes {
+impl SessionPool {
     pub(super) fn new() -> Self {
-        Self { idle: Mutex::default(), slots: Semaphore::new(LANES_MAX_COUNT) }
+        Self { idle: Mutex::default(), permits: Semaphore::new(SESSION_SLOTS_MAX_COUNT) }
     }
 
     /// Waits for a free slot, and returns it with the next sequence number of its session.
-    pub(super) async fn take(&self) -> Lane<'_> {
-        let slot = self.slots.acquire().await.expect("the semaphore is never closed");
+    pub(super) async fn take(&self) -> SessionSlot<'_> {
+        let permit = self.permits.acquire().await.expect("the semaphore is never closed");
         let session = self.lock().pop().unwrap_or_else(|| Session { id: Uuid::new_v4(), last_sequence: 0 });
         let last_sequence = session.last_sequence.checked_add(1).expect("a session never has 2^64 writes");
-        Lane { session: Session { last_sequence, ..session }, _slot: slot }
+        SessionSlot { session: Session { last_sequence, ..session }, _permit: permit }
     }
 
     /// Returns a session to the pool. The caller must know whether the slot's write took effect.
-    pub(super) fn settle(&self, lane: Lane<'_>) {
+    pub(super) fn settle(&self, slot: SessionSlot<'_>) {
         let mut idle = self.lock();
-        assert!(idle.len() < LANES_MAX_COUNT, "there are no more sessions than slots");
-        idle.push(lane.session);
+        assert!(idle.len() < SESSION_SLOTS_MAX_COUNT, "there are no more sessions than slots");
+        idle.push(slot.session);
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, Vec<Session>> {
@@ -63,7 +63,7 @@ impl Lanes {
     }
 }
 
-impl Lane<'_> {
+impl SessionSlot<'_> {
     /// The session and sequence number that make the slot's write safe to retry.
     pub(super) fn session(&self, since: Revision) -> aspen_model::Session {
         aspen_model::Session::of(self.session.id, self.session.last_sequence, since)
@@ -75,20 +75,20 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn settled_lane_is_used_again_and_an_abandoned_one_never() {
-        let lanes = Lanes::new();
-        let first = lanes.take().await;
+    async fn settled_session_is_reused_and_an_abandoned_one_is_not() {
+        let pool = SessionPool::new();
+        let first = pool.take().await;
         let first_tag = first.session(Revision(0));
         assert_eq!(first_tag.sequence, 1);
-        let parallel = lanes.take().await;
+        let parallel = pool.take().await;
         assert_ne!(parallel.session(Revision(0)).id, first_tag.id);
-        lanes.settle(first);
-        let next = lanes.take().await;
+        pool.settle(first);
+        let next = pool.take().await;
         assert_eq!(
             (next.session(Revision(0)).id, next.session(Revision(0)).sequence),
             (first_tag.id.clone(), 2)
         );
         drop(next);
-        assert_ne!(lanes.take().await.session(Revision(0)).id, first_tag.id);
+        assert_ne!(pool.take().await.session(Revision(0)).id, first_tag.id);
     }
 }

@@ -97,8 +97,8 @@ impl FakeNode {
             };
             match act {
                 Act::Answer(status, body) => (StatusCode::from_u16(status).unwrap(), said, axum::Json(body)),
-                Act::AnswerLater(told, status, body) => {
-                    told.notified().await;
+                Act::AnswerLater(trigger, status, body) => {
+                    trigger.notified().await;
                     (StatusCode::from_u16(status).unwrap(), said, axum::Json(body))
                 }
                 Act::HangUp => panic!("the fake node hangs up"),
@@ -231,13 +231,13 @@ async fn deadline_is_respected_and_silence_of_a_write_is_an_unknown_outcome() {
 
 #[tokio::test]
 async fn stream_tries_no_member_after_its_deadline() {
-    let (silent, next) = (FakeNode::start([Act::Hang]).await, FakeNode::start([Act::Hang]).await);
+    let (unresponsive, next) = (FakeNode::start([Act::Hang]).await, FakeNode::start([Act::Hang]).await);
     // The paused clock reaches the deadline only while the first attempt waits.
     tokio::time::pause();
-    let client = client_within(&[silent.address, next.address], Duration::from_millis(100));
+    let client = client_within(&[unresponsive.address, next.address], Duration::from_millis(100));
     let error = client.watch(&KeyRange::all(), None).unwrap().next().await.unwrap_err();
     let ClientError::Unreachable { tried, .. } = &error else { panic!("{error}") };
-    assert_eq!(*tried, [Address::from(silent.address)], "{error}");
+    assert_eq!(*tried, [Address::from(unresponsive.address)], "{error}");
 }
 
 #[tokio::test]
@@ -399,7 +399,7 @@ async fn the_time_without_an_answer_is_that_of_all_attempts() {
 }
 
 #[tokio::test]
-async fn what_is_no_node_is_said_to_be_none() {
+async fn response_of_another_kind_of_server_is_not_understood() {
     let other = FakeNode::start([Act::Answer(404, json!("no such page"))]).await;
     let error = put(&client(&[other.address])).await.unwrap_err();
     assert!(matches!(error, ClientError::NotUnderstood { status: 404, outcome_unknown: None, .. }));

@@ -185,7 +185,7 @@ impl Connector {
     /// # Errors
     /// If a file cannot be used.
     pub fn new(files: &TlsFiles, addresses: &[Address]) -> Result<Self, TlsFileError> {
-        Self::with(Self::authorities(files, addresses)?, files, Vec::new())
+        Self::with(Self::ca_verifier(files, addresses)?, files, Vec::new())
     }
 
     /// Like [`Self::new`], for a gRPC server, which requires that TLS negotiates HTTP/2.
@@ -193,10 +193,10 @@ impl Connector {
     /// # Errors
     /// If a file cannot be used.
     pub fn for_grpc(files: &TlsFiles, address: &Address) -> Result<Self, TlsFileError> {
-        Self::with(Self::authorities(files, std::slice::from_ref(address))?, files, vec![b"h2".to_vec()])
+        Self::with(Self::ca_verifier(files, std::slice::from_ref(address))?, files, vec![b"h2".to_vec()])
     }
 
-    fn authorities(
+    fn ca_verifier(
         files: &TlsFiles,
         addresses: &[Address],
     ) -> Result<Arc<dyn ServerCertVerifier>, TlsFileError> {

@@ -19,7 +19,7 @@ use super::request::{Call, Repeat};
 use super::{Address, ClientError, KvClient};
 
 /// Time without data after which the watch moves to another member. A member sends something at least every 5 s.
-const SILENCE_MAX_MS: u64 = 10_000;
+const UNRESPONSIVE_AFTER_MS: u64 = 10_000;
 
 /// Time to resume a watch, after which the cluster counts as lost. An election takes less.
 const RESUME_MAX_MS: u64 = 4_000;
@@ -50,13 +50,13 @@ pub struct Watch {
     body: Option<(Address, Incoming)>,
     /// When the member last sent data. It is kept here so that the timeout also expires if the caller often cancels
     /// [`Self::next`].
-    heard_at: Instant,
+    received_at: Instant,
     input: BytesMut,
-    ready: VecDeque<Told>,
+    ready: VecDeque<Message>,
 }
 
 /// One message of a member.
-enum Told {
+enum Message {
     Seen(Revision),
     Changes(Changes),
     Error(Box<ErrorForm>),
@@ -85,7 +85,16 @@ impl KvClient {
         }
         let seen = from.map(|from| Revision(from.0.saturating_sub(1)));
         let (client, input, ready) = (self.clone(), BytesMut::new(), VecDeque::new());
-        Ok(Watch { client, path, seen, has_begun: false, body: None, heard_at: Instant::now(), input, ready })
+        Ok(Watch {
+            client,
+            path,
+            seen,
+            has_begun: false,
+            body: None,
+            received_at: Instant::now(),
+            input,
+            ready,
+        })
     }
 }
 
@@ -125,15 +134,15 @@ impl Watch {
     pub async fn next_reporting(&mut self, mut on_lost: impl FnMut()) -> Result<Changes, ClientError> {
         loop {
             match self.ready.pop_front() {
-                Some(Told::Changes(changes)) => {
+                Some(Message::Changes(changes)) => {
                     self.seen = self.seen.max(Some(changes.revision));
                     return Ok(changes);
                 }
-                Some(Told::Seen(revision)) => {
+                Some(Message::Seen(revision)) => {
                     self.seen = self.seen.max(Some(revision));
                     continue;
                 }
-                Some(Told::Error(form)) => {
+                Some(Message::Error(form)) => {
                     let address = self.body.take().map(|(address, _)| address);
                     let address = address.expect("the error came from somewhere");
                     let error = Box::new(form.error);
@@ -143,7 +152,7 @@ impl Watch {
                     }
                     self.ready.clear();
                 }
-                Some(Told::Invalid) => {
+                Some(Message::Invalid) => {
                     self.ready.clear();
                     let (address, _) = self.body.take().expect("the event came from somewhere");
                     let reason = "an event of the watch cannot be decoded".to_owned();
@@ -167,14 +176,16 @@ impl Watch {
                         }
                     }
                 });
-                (self.has_begun, self.heard_at) = (true, Instant::now());
+                (self.has_begun, self.received_at) = (true, Instant::now());
                 self.input.clear();
             }
             let (_, body) = self.body.as_mut().expect("it was just opened");
-            let frame =
-                tokio::time::timeout_at(self.heard_at + Duration::from_millis(SILENCE_MAX_MS), body.frame())
-                    .await;
-            self.heard_at = Instant::now();
+            let frame = tokio::time::timeout_at(
+                self.received_at + Duration::from_millis(UNRESPONSIVE_AFTER_MS),
+                body.frame(),
+            )
+            .await;
+            self.received_at = Instant::now();
             match frame {
                 Ok(Some(Ok(frame))) => {
                     // An event can have thousands of frames, so the earlier ones are not searched again.
@@ -204,8 +215,8 @@ impl Watch {
 }
 
 /// The messages in one event of a stream.
-fn parse(event: &[u8]) -> Vec<Told> {
-    let mut told = Vec::new();
+fn parse(event: &[u8]) -> Vec<Message> {
+    let mut messages = Vec::new();
     let (mut id, mut data, mut is_error) = (None, Vec::new(), false);
     for line in event.split(|byte| *byte == b'\n') {
         if let Some(value) = line.strip_prefix(ID) {
@@ -217,14 +228,14 @@ fn parse(event: &[u8]) -> Vec<Told> {
         }
     }
     if is_error {
-        told.extend(serde_json::from_slice(&data).ok().map(|form| Told::Error(Box::new(form))));
+        messages.extend(serde_json::from_slice(&data).ok().map(|form| Message::Error(Box::new(form))));
     } else if let Ok(form) = serde_json::from_slice::<ChangesForm>(&data)
         && let Ok(events) = form.events(Encoding::Base64)
     {
-        told.push(Told::Changes(Changes { revision: Revision(form.revision), events }));
+        messages.push(Message::Changes(Changes { revision: Revision(form.revision), events }));
     } else if id.is_some() && !data.is_empty() {
-        told.push(Told::Invalid);
+        messages.push(Message::Invalid);
     }
-    told.extend(id.map(Told::Seen));
-    told
+    messages.extend(id.map(Message::Seen));
+    messages
 }

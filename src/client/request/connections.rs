@@ -13,7 +13,7 @@ use hyper_util::client::legacy;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 
 use crate::AnyConnector;
-use crate::session_pool::LANES_MAX_COUNT;
+use crate::session_pool::SESSION_SLOTS_MAX_COUNT;
 
 /// Time after which the client closes an idle connection. The node's timeout is longer, because the node could
 /// otherwise close a connection on which a request has just been sent.
@@ -44,7 +44,7 @@ impl Connections {
         legacy::Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(Duration::from_millis(IDLE_TIMEOUT_MS))
-            .pool_max_idle_per_host(LANES_MAX_COUNT)
+            .pool_max_idle_per_host(SESSION_SLOTS_MAX_COUNT)
             .build(self.connector.clone())
     }
 

@@ -4,7 +4,7 @@
 //! a write is reported as an unknown outcome.
 //!
 //! # Invariants
-//! - A call ends at its deadline, or earlier if a retry is unlikely to help ([`Patience`]).
+//! - A call ends at its deadline, or earlier if a retry is unlikely to help ([`RetryBudget`]).
 //! - Each round asks each address, and each leader that was named in it. Between rounds the call pauses, longer each time.
 //! - Only a [`Repeat::Concurrently`] request has several attempts in flight.
 //! - A further attempt uses a new connection, unless the member was only busy.
@@ -22,9 +22,9 @@ use futures::stream::FuturesUnordered;
 use hyper::{Method, StatusCode};
 use tokio::time::Instant;
 
-use super::{Call, Deadline, Http, Patience, Pool, Repeat};
+use super::{Call, Deadline, Http, Pool, Repeat, RetryBudget};
 use crate::codes::REMOVED;
-use crate::retry::{Again, Attempt, Hope, Verdict, judge_membership, judge_stream};
+use crate::retry::{Again, Attempt, RetryDecision, RetryOutlook, judge_membership, judge_stream};
 use crate::{Address, ClientError, Effect};
 
 /// Pause after the first round over all addresses. It doubles with each round, up to the longest.
@@ -43,16 +43,16 @@ const PROBE_TIMEOUT_MS: u64 = 3_500;
 const PROBE_PAUSE_MS: u64 = 200;
 
 /// Turns an attempt into the caller's result, as [`crate::retry::judge`] does.
-type Judge<R> = fn(Option<StatusCode>, &Address, Attempt) -> Verdict<R>;
+type Judge<R> = fn(Option<StatusCode>, &Address, Attempt) -> RetryDecision<R>;
 
 /// The progress of a call: the addresses it tried, and their last errors.
 #[derive(Default)]
 struct Progress {
     tried: Vec<Address>,
     /// Whether any attempt reached a node, or a proxy in front of one.
-    was_heard: bool,
+    has_reached_node: bool,
     /// The best outlook for a retry among the attempts of the latest round.
-    hope: Hope,
+    outlook: RetryOutlook,
     unsure: bool,
     was_token_refused: bool,
     last_refusal: Option<ClientError>,
@@ -60,45 +60,45 @@ struct Progress {
     has_member_answered: bool,
     /// The last refusal by a node of another cluster. A refusal by a recovered cluster is never replaced, because it
     /// explains the outage.
-    last_stray: Option<ClientError>,
+    last_mismatch: Option<ClientError>,
     last_reason: String,
     /// The failure at the last address where nothing answered.
-    last_silence: Option<String>,
+    last_unanswered: Option<String>,
 }
 
 impl Progress {
     /// Records a failed attempt, and returns the leader's address if the response named one.
     fn note(&mut self, address: &Address, again: Again) -> Option<Address> {
-        self.hope = self.hope.max(again.hope());
+        self.outlook = self.outlook.max(again.outlook());
         self.unsure |= again.unsure;
         self.has_member_answered |= again.is_from_member();
         self.last_reason = again.reason;
         // A node's error is more useful than a later failure to get an answer, so they are kept apart.
         match again.error {
             Some(ClientError::OtherCluster { .. }) if self.has_met_recovery() => {}
-            Some(error @ ClientError::OtherCluster { .. }) => self.last_stray = Some(error),
+            Some(error @ ClientError::OtherCluster { .. }) => self.last_mismatch = Some(error),
             // A removed or wiped member knows nothing of the cluster any more.
             Some(error)
                 if (error.code() == REMOVED || !error.is_unavailable()) && self.last_refusal.is_some() => {}
             Some(error) => self.last_refusal = Some(error),
-            None => self.last_silence = Some(format!("{address}: {}", self.last_reason)),
+            None => self.last_unanswered = Some(format!("{address}: {}", self.last_reason)),
         }
         again.leader
     }
 
     fn has_met_recovery(&self) -> bool {
-        self.last_stray.as_ref().is_some_and(ClientError::is_after_recovery)
+        self.last_mismatch.as_ref().is_some_and(ClientError::is_after_recovery)
     }
 
     /// The pause before the next round, at most as long as `pause`. None if there is to be no further round.
-    fn pause(&self, call: &Call, patience: &Patience, pause: Duration) -> Option<Duration> {
-        let patience = match self.hope {
-            Hope::None => Duration::ZERO,
-            Hope::Little if self.was_heard => patience.without_quorum,
-            Hope::Little => patience.absent,
-            Hope::Fair => Duration::MAX,
+    fn pause(&self, call: &Call, retry_budget: &RetryBudget, pause: Duration) -> Option<Duration> {
+        let retry_budget = match self.outlook {
+            RetryOutlook::None => Duration::ZERO,
+            RetryOutlook::Little if self.has_reached_node => retry_budget.without_quorum,
+            RetryOutlook::Little => retry_budget.absent,
+            RetryOutlook::Fair => Duration::MAX,
         };
-        let left = patience.checked_sub(call.deadline.waited()).filter(|left| !left.is_zero())?;
+        let left = retry_budget.checked_sub(call.deadline.waited()).filter(|left| !left.is_zero())?;
         // The last round starts when the retry budget runs out.
         let pause = pause.min(left);
         (Instant::now() + pause < call.deadline.at).then_some(pause)
@@ -117,10 +117,11 @@ impl Progress {
         // A wiped member refuses clients that it no longer knows. Such a refusal is not reported if another member was
         // unresponsive, because that member might have served the client.
         let refusal =
-            self.last_refusal.take().filter(|it| it.is_unavailable() || self.last_silence.is_none());
-        let told = refusal.or_else(|| Some(self.last_stray.take()?.beside(&self.last_silence)));
+            self.last_refusal.take().filter(|it| it.is_unavailable() || self.last_unanswered.is_none());
+        let reported = refusal
+            .or_else(|| Some(self.last_mismatch.take()?.with_failure_elsewhere(&self.last_unanswered)));
         let waited_ms = call.deadline.waited_ms();
-        let mut error = told.unwrap_or_else(|| ClientError::Unreachable {
+        let mut error = reported.unwrap_or_else(|| ClientError::Unreachable {
             tried: self.tried.clone(),
             waited_ms,
             reason: self.last_reason.clone(),
@@ -149,7 +150,7 @@ impl Http {
                 return outcome.map_err(|error| error.with_outcome(progress.outcome_unknown(call)));
             }
             let pause = pauses.next().expect("the pauses have no end");
-            let Some(pause) = progress.pause(call, &self.patience, pause) else {
+            let Some(pause) = progress.pause(call, &self.retry_budget, pause) else {
                 return Err(progress.error(call));
             };
             tokio::time::sleep(pause).await;
@@ -196,7 +197,7 @@ impl Http {
         let mut queue = VecDeque::from(self.targets.in_order());
         let (mut asked, mut worth_retrying, mut in_flight) =
             (Vec::new(), Vec::new(), FuturesUnordered::new());
-        progress.hope = Hope::None;
+        progress.outlook = RetryOutlook::None;
         loop {
             // No attempt starts after the deadline, because its timeout would replace the true cause in the error.
             if let Some(address) = queue.pop_front_if(|_| is_next_due && !call.deadline.has_passed()) {
@@ -207,7 +208,7 @@ impl Http {
                 let new_pool = (!in_flight.is_empty()).then(|| self.connections.empty_pool());
                 in_flight.push(self.ask(new_pool, call, judge, address, &has_received));
             }
-            let (address, was_heard, verdict) = tokio::select! {
+            let (address, has_reached_node, decision) = tokio::select! {
                 biased;
                 ended = in_flight.next() => ended?,
                 () = tokio::time::sleep(Duration::from_millis(NEXT_MEMBER_AFTER_MS)), if call.repeat == Repeat::Concurrently => {
@@ -222,28 +223,28 @@ impl Http {
                     continue;
                 }
             };
-            progress.was_heard |= was_heard;
+            progress.has_reached_node |= has_reached_node;
             is_next_due = true;
-            let again = match verdict {
-                Verdict::Done(reply) => {
+            let again = match decision {
+                RetryDecision::Done(reply) => {
                     self.targets.prefer(&address);
                     self.cluster.remember().await;
                     return Some(Ok(reply));
                 }
                 // A wiped member may be ready in a new cluster of its own, so only the second refusal of a token is
                 // final.
-                Verdict::Fail { error, .. }
+                RetryDecision::Fail { error, .. }
                     if self.login.is_none()
                         && matches!(error.code(), "not_admitted" | "unauthorized")
                         && !std::mem::replace(&mut progress.was_token_refused, true) =>
                 {
                     Again::after(error)
                 }
-                Verdict::Fail { error, unsure } => {
+                RetryDecision::Fail { error, unsure } => {
                     progress.unsure |= unsure;
                     return Some(Err(error));
                 }
-                Verdict::Again(again) => again,
+                RetryDecision::Again(again) => again,
             };
             tracing::debug!(%address, path = %call.path, reason = again.reason, "the request was not served");
             match again.error.as_ref().map(ClientError::code) {
@@ -251,12 +252,14 @@ impl Http {
                 Some("overloaded" | "contended") => self.targets.avoid(&address),
                 _ => self.avoid(&address),
             }
-            if again.is_stray() && again.unsure && matches!(call.repeat, Repeat::WithSession | Repeat::Never)
+            if again.is_from_other_cluster()
+                && again.unsure
+                && matches!(call.repeat, Repeat::WithSession | Repeat::Never)
             {
                 tracing::warn!(%address, path = %call.path, "the request may have taken effect: {}", again.reason);
             }
             let give_up = again.unsure && call.repeat == Repeat::Never;
-            worth_retrying.extend((again.hope() == Hope::Fair).then(|| address.clone()));
+            worth_retrying.extend((again.outlook() == RetryOutlook::Fair).then(|| address.clone()));
             if let Some(leader) = progress.note(&address, again).filter(|leader| !asked.contains(leader)) {
                 queue.retain(|queued| *queued != leader);
                 queue.push_front(leader);
@@ -277,7 +280,7 @@ impl Http {
         judge: Judge<R>,
         address: Address,
         has_received: &AtomicBool,
-    ) -> (Address, bool, Verdict<R>) {
+    ) -> (Address, bool, RetryDecision<R>) {
         let pool = new_pool.clone().unwrap_or_else(|| self.connections.current_pool());
         let mut attempt =
             self.attempt(&pool, call, &address, || has_received.store(true, Ordering::Relaxed)).await;
@@ -291,15 +294,15 @@ impl Http {
         if let Some(subject) = &call.gateway {
             subject.translate(&mut attempt, self.login.as_ref());
         }
-        let was_heard = attempt.was_heard();
-        let verdict = match judge(call.also_answer, &address, attempt) {
-            Verdict::Fail { error, .. } if may_be_outdated => Verdict::Again(Again::after(error)),
-            verdict => verdict,
+        let has_reached_node = attempt.has_reached_node();
+        let decision = match judge(call.also_answer, &address, attempt) {
+            RetryDecision::Fail { error, .. } if may_be_outdated => RetryDecision::Again(Again::after(error)),
+            decision => decision,
         };
-        if new_pool.is_some() && matches!(verdict, Verdict::Done(_)) {
+        if new_pool.is_some() && matches!(decision, RetryDecision::Done(_)) {
             self.connections.replace_pool(new_pool);
         }
-        (address, was_heard, verdict)
+        (address, has_reached_node, decision)
     }
 }
 

@@ -20,7 +20,7 @@ fn empty() -> Act {
 }
 
 #[tokio::test]
-async fn the_first_answer_that_names_a_cluster_is_held_to_by_clones_too() {
+async fn the_first_answer_that_names_a_cluster_pins_clones_too() {
     let [own, _] = both();
     let unformed = FakeNode::start([refused(503, &KvError::NotInitialized), written(2)]).await;
     let node = FakeNode::start_in(Some(own), [written(1)]).await;
@@ -34,12 +34,12 @@ async fn the_first_answer_that_names_a_cluster_is_held_to_by_clones_too() {
 #[tokio::test]
 async fn node_of_another_cluster_is_passed_over_and_gets_no_write() {
     let [own, other] = both();
-    let founder = FakeNode::start_in(Some(other), [empty()]).await;
+    let foreign = FakeNode::start_in(Some(other), [empty()]).await;
     let member = FakeNode::start_in(Some(own), [written(4)]).await;
-    let client = client_of(own, &[&founder, &member]);
+    let client = client_of(own, &[&foreign, &member]);
     assert_eq!(put(&client).await.unwrap().revision, 4);
     put(&client).await.unwrap();
-    assert_eq!(founder.meant_for(), [Some(own)], "it is not asked again");
+    assert_eq!(foreign.meant_for(), [Some(own)], "it is not asked again");
     assert_eq!(member.meant_for(), [Some(own), Some(own)]);
 }
 
@@ -57,8 +57,8 @@ async fn where_all_are_of_another_cluster_it_is_said_at_once_with_both_ids_and_w
             (error.code(), error.is_outcome_unknown(), error.is_unavailable()),
             ("other_cluster", false, true)
         );
-        let sentence = error.to_string();
-        assert!(sentence.contains(&own.to_string()) && sentence.contains(&other.to_string()), "{sentence}");
+        let message = error.to_string();
+        assert!(message.contains(&own.to_string()) && message.contains(&other.to_string()), "{message}");
         assert!(error.action().contains("lost its data directory"), "{}", error.action());
         assert!(error.action().contains("aspen-node recover"), "{}", error.action());
     }
@@ -69,16 +69,16 @@ async fn where_all_are_of_another_cluster_it_is_said_at_once_with_both_ids_and_w
 #[tokio::test]
 async fn own_nodes_that_do_not_answer_are_told_of_beside_the_other_cluster() {
     let [own, other] = both();
-    let founder = FakeNode::start_in(Some(other), [empty()]).await;
+    let foreign = FakeNode::start_in(Some(other), [empty()]).await;
     let gone = dead().await;
-    let addresses = [founder.address, gone].map(Address::from);
+    let addresses = [foreign.address, gone].map(Address::from);
     let client = KvClient::builder().addresses(addresses).cluster_id(own).build().unwrap();
     let error = get(&client).await.unwrap_err();
     let ClientError::OtherCluster { elsewhere: Some(elsewhere), .. } = &error else { panic!("{error}") };
     assert!(elsewhere.contains(&gone.to_string()) && error.to_string().ends_with(elsewhere), "{error}");
 
-    let silent = FakeNode::start_in(Some(own), [refused(503, &no_quorum())]).await;
-    let addresses = [founder.address, silent.address].map(Address::from);
+    let unresponsive = FakeNode::start_in(Some(own), [refused(503, &no_quorum())]).await;
+    let addresses = [foreign.address, unresponsive.address].map(Address::from);
     let client = KvClient::builder().addresses(addresses).cluster_id(own);
     let error = get(&client.timeout(Duration::from_millis(300)).build().unwrap()).await.unwrap_err();
     assert_eq!(error.code(), "no_quorum", "what the own cluster says counts: {error}");
@@ -86,34 +86,34 @@ async fn own_nodes_that_do_not_answer_are_told_of_beside_the_other_cluster() {
 
 /// Starts a node of another cluster that receives a request before the client is pinned, and answers it afterwards.
 async fn race(own: ClusterId, other: ClusterId, then: [Act; 2]) -> (KvClient, FakeNode, Arc<Notify>) {
-    let told = Arc::new(Notify::new());
+    let trigger = Arc::new(Notify::new());
     let late = Act::AnswerLater(
-        told.clone(),
+        trigger.clone(),
         200,
         json!({"revision": 1, "succeeded": true, "results": [{"put": {}}], "replayed": false}),
     );
-    let founder = FakeNode::start_in(Some(other), [late, Act::HangUp]).await;
+    let foreign = FakeNode::start_in(Some(other), [late, Act::HangUp]).await;
     let member = FakeNode::start_in(Some(own), then).await;
-    (client_within(&[founder.address, member.address], Duration::from_secs(2)), founder, told)
+    (client_within(&[foreign.address, member.address], Duration::from_secs(2)), foreign, trigger)
 }
 
-async fn learn_own(client: &KvClient, founder: &FakeNode, told: &Notify) {
-    while founder.requests().is_empty() {
+async fn learn_own(client: &KvClient, foreign: &FakeNode, trigger: &Notify) {
+    while foreign.requests().is_empty() {
         tokio::task::yield_now().await;
     }
     get(client).await.unwrap();
-    told.notify_one();
+    trigger.notify_one();
 }
 
 #[tokio::test]
 async fn write_that_another_cluster_took_before_the_own_was_known_is_not_taken_for_done() {
     let [own, other] = both();
-    let (client, founder, told) = race(own, other, [empty(), written(7)]).await;
-    let (written, ()) = tokio::join!(put(&client), learn_own(&client, &founder, &told));
+    let (client, foreign, trigger) = race(own, other, [empty(), written(7)]).await;
+    let (written, ()) = tokio::join!(put(&client), learn_own(&client, &foreign, &trigger));
     assert_eq!(written.unwrap().revision, 7, "its own cluster has it");
 
-    let (client, founder, told) = race(own, other, [empty(), refused(503, &no_quorum())]).await;
-    let (failed, ()) = tokio::join!(put(&client), learn_own(&client, &founder, &told));
+    let (client, foreign, trigger) = race(own, other, [empty(), refused(503, &no_quorum())]).await;
+    let (failed, ()) = tokio::join!(put(&client), learn_own(&client, &foreign, &trigger));
     let error = failed.unwrap_err();
     assert_eq!((error.code(), error.outcome_unknown()), ("no_quorum", Some(Effect::Write)), "{error}");
 }
@@ -121,9 +121,9 @@ async fn write_that_another_cluster_took_before_the_own_was_known_is_not_taken_f
 #[tokio::test]
 async fn change_that_another_cluster_may_have_made_is_not_sent_again_and_its_outcome_is_unknown() {
     let [own, other] = both();
-    let (client, founder, told) = race(own, other, [empty(), written(7)]).await;
+    let (client, foreign, trigger) = race(own, other, [empty(), written(7)]).await;
     let change = client.change_membership(MembershipChange::default());
-    let (failed, ()) = tokio::join!(change, learn_own(&client, &founder, &told));
+    let (failed, ()) = tokio::join!(change, learn_own(&client, &foreign, &trigger));
     let error = failed.unwrap_err();
     assert!(matches!(error, ClientError::OtherCluster { .. }), "{error}");
     assert_eq!(error.outcome_unknown(), Some(Effect::Change));
@@ -153,38 +153,38 @@ async fn the_next_client_asks_for_the_remembered_cluster_from_its_first_request_
     let [own, other] = both();
     let dir = tempfile::tempdir().unwrap();
     let member = FakeNode::start_in(Some(own), [written(1)]).await;
-    let silent = FakeNode::start_in(Some(own), []).await;
-    put(&client_that_remembers(&dir, &[&member, &silent]).build().unwrap()).await.unwrap();
+    let unresponsive = FakeNode::start_in(Some(own), []).await;
+    put(&client_that_remembers(&dir, &[&member, &unresponsive]).build().unwrap()).await.unwrap();
     put(&client_that_remembers(&dir, &[&member]).build().unwrap()).await.unwrap();
     assert_eq!(member.meant_for(), [None, Some(own)]);
 
     // All addresses were given as those of one cluster, the one that was not asked included.
     let known = KnownClusters::in_dir(dir.path().join("clusters"));
-    assert_eq!(known.at(&silent.address.into()), Some(own));
-    let founder = FakeNode::start_in(Some(other), [written(1)]).await;
-    known.note(&founder.address.into(), own).unwrap();
-    let error = put(&client_that_remembers(&dir, &[&founder]).build().unwrap()).await.unwrap_err();
+    assert_eq!(known.at(&unresponsive.address.into()), Some(own));
+    let foreign = FakeNode::start_in(Some(other), [written(1)]).await;
+    known.note(&foreign.address.into(), own).unwrap();
+    let error = put(&client_that_remembers(&dir, &[&foreign]).build().unwrap()).await.unwrap_err();
     assert_eq!((error.code(), error.is_outcome_unknown()), ("other_cluster", false));
-    let sentence = error.to_string();
+    let message = error.to_string();
     assert!(
-        sentence.contains(&format!("belongs to cluster {other}, but previously belonged to cluster {own}")),
+        message.contains(&format!("belongs to cluster {other}, but previously belonged to cluster {own}")),
         "{error}"
     );
     assert!(error.action().contains("confirm its ID once"), "{}", error.action());
-    assert_eq!(founder.meant_for(), [Some(own)]);
+    assert_eq!(foreign.meant_for(), [Some(own)]);
 
-    let accepting = client_that_remembers(&dir, &[&founder]).cluster_id(other).build().unwrap();
+    let accepting = client_that_remembers(&dir, &[&foreign]).cluster_id(other).build().unwrap();
     put(&accepting).await.unwrap();
-    assert_eq!(known.at(&founder.address.into()), Some(other), "the one that was asked for takes its place");
+    assert_eq!(known.at(&foreign.address.into()), Some(other), "the one that was asked for takes its place");
 
-    let error = client_that_remembers(&dir, &[&founder, &member]).build().unwrap_err();
+    let error = client_that_remembers(&dir, &[&foreign, &member]).build().unwrap_err();
     assert!(matches!(&error, BuildError::SeveralClusters { known } if known.len() == 2), "{error}");
-    let told = client_that_remembers(&dir, &[&founder, &member]).cluster_id(own).build().unwrap();
-    assert_eq!(put(&told).await.unwrap().revision, 1);
+    let pinned = client_that_remembers(&dir, &[&foreign, &member]).cluster_id(own).build().unwrap();
+    assert_eq!(put(&pinned).await.unwrap().revision, 1);
 }
 
 #[tokio::test]
-async fn a_cluster_that_cannot_be_written_down_serves_all_the_same() {
+async fn a_cluster_whose_id_cannot_be_saved_still_serves() {
     let [own, _] = both();
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("clusters"), "no directory").unwrap();

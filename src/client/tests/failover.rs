@@ -12,26 +12,26 @@ fn unknown_client() -> Act {
 
 #[tokio::test]
 async fn read_also_asks_the_next_member_and_still_takes_the_first_answer() {
-    let told = Arc::new(Notify::new());
-    let slow = FakeNode::start([Act::AnswerLater(told.clone(), 200, at_revision(7))]).await;
-    let silent = FakeNode::start([Act::Hang]).await;
+    let trigger = Arc::new(Notify::new());
+    let slow = FakeNode::start([Act::AnswerLater(trigger.clone(), 200, at_revision(7))]).await;
+    let unresponsive = FakeNode::start([Act::Hang]).await;
     let answer_late = async {
-        while silent.requests().is_empty() {
+        while unresponsive.requests().is_empty() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        told.notify_one();
+        trigger.notify_one();
     };
-    let client = client(&[slow.address, silent.address]);
+    let client = client(&[slow.address, unresponsive.address]);
     let (read, ()) = tokio::join!(client.range(KeyRange::all()), answer_late);
     assert_eq!((read.unwrap().revision, slow.requests().len()), (Revision(7), 1));
 }
 
 #[tokio::test]
-async fn silent_member_does_not_hold_up_the_retries_of_a_renewal() {
-    let silent = FakeNode::start([Act::Hang]).await;
+async fn unresponsive_member_does_not_delay_the_retries_of_a_renewal() {
+    let unresponsive = FakeNode::start([Act::Hang]).await;
     let other = FakeNode::start([Act::HangUp, granted(10)]).await;
-    client(&[silent.address, other.address]).renew_lease(7).await.unwrap();
-    assert_eq!((silent.requests().len(), other.requests().len()), (1, 2));
+    client(&[unresponsive.address, other.address]).renew_lease(7).await.unwrap();
+    assert_eq!((unresponsive.requests().len(), other.requests().len()), (1, 2));
 }
 
 #[tokio::test]
@@ -73,10 +73,10 @@ async fn balancer(nodes: &[&FakeNode]) -> SocketAddr {
 }
 
 #[tokio::test]
-async fn renewal_leaves_a_silent_member_behind_a_balancer_and_keeps_the_new_connection() {
-    let silent = FakeNode::start([granted(10), granted(10), Act::Hang]).await;
+async fn renewal_leaves_an_unresponsive_member_behind_a_balancer_and_keeps_the_new_connection() {
+    let unresponsive = FakeNode::start([granted(10), granted(10), Act::Hang]).await;
     let serving = FakeNode::start([granted(20)]).await;
-    let address = balancer(&[&silent, &silent, &silent, &serving]).await;
+    let address = balancer(&[&unresponsive, &unresponsive, &unresponsive, &serving]).await;
     // The call has no time to wait for the end of an attempt.
     let client = client_within(&[address], Duration::from_millis(limits::CLIENT_ATTEMPT_TIMEOUT_MS));
     // This leaves two idle connections to the member that then fails.
@@ -84,7 +84,7 @@ async fn renewal_leaves_a_silent_member_behind_a_balancer_and_keeps_the_new_conn
     for _ in 0..2 {
         assert_eq!(client.renew_lease(7).await.unwrap().ttl_s, 20);
     }
-    assert_eq!(silent.requests().len(), 4);
+    assert_eq!(unresponsive.requests().len(), 4);
 }
 
 #[tokio::test]
