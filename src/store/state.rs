@@ -150,7 +150,7 @@ impl StateMachine {
             } else {
                 self.state.apply_in_task(&entries)?
             };
-            watch::tell(&self.watched);
+            watch::notify(&self.watched);
             may_wait = true;
             entries.drain(..results.len());
             for (result, responder) in results.into_iter().zip(&mut responders) {
@@ -210,7 +210,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotData) -> io::Result<()> {
         let (state, meta) = (self.state.clone(), meta.clone());
         runtime::blocking(move || state.install_snapshot(&meta, &snapshot)).await??;
-        watch::tell(&self.watched);
+        watch::notify(&self.watched);
         Ok(self.ensure_supported()?)
     }
 

@@ -25,7 +25,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use aspen_model::{Event, EventType, KeyRange, Revision};
 use tokio::sync::{Notify, Semaphore};
 
-use self::history::{Candidate, Changed, History, Interest, Next, PIECE_MAX_BYTES};
+use self::history::{BATCH_MAX_BYTES, Candidate, Changed, History, Interest, Next};
 use self::inbox::{Delivery, Inbox, Inboxes};
 use self::index::Index;
 pub use self::large::{ChunkError, Chunks, LargeRevision};
@@ -114,9 +114,9 @@ impl Deref for WatchedState {
 pub(crate) struct Watches {
     registry: Mutex<Registry>,
     /// Whether a thread is delivering changes to the inboxes.
-    is_telling: AtomicBool,
+    is_delivering: AtomicBool,
     /// Wakes the streams that wait for progress, whenever more revisions have been delivered.
-    told: Notify,
+    notified: Notify,
     /// A watch holds one of these permits while it reads the history.
     readers: Arc<Semaphore>,
     /// Each open watch holds a clone. The registry cannot count them: it lacks the watches that read the history.
@@ -130,8 +130,8 @@ impl Watches {
     fn new(events_max_bytes: usize) -> Self {
         Self {
             registry: Mutex::default(),
-            is_telling: AtomicBool::default(),
-            told: Notify::default(),
+            is_delivering: AtomicBool::default(),
+            notified: Notify::default(),
             readers: Arc::new(Semaphore::new(HISTORY_READERS_MAX_COUNT)),
             open: Arc::default(),
             shared: SharedBytes::default(),
@@ -162,26 +162,26 @@ struct Watcher {
 }
 
 /// Starts a thread that delivers the applied changes, unless such a thread is running or no watch is registered.
-pub(crate) fn tell(state: &Arc<WatchedState>) {
+pub(crate) fn notify(state: &Arc<WatchedState>) {
     let watches = state.watches();
     // Applying must not wait for the lock. If the lock is taken, the delivering thread checks whether there are watches.
     let is_unwatched = watches.registry.try_lock().is_ok_and(|registry| registry.watchers.is_empty());
-    if is_unwatched || watches.is_telling.swap(true, Ordering::AcqRel) {
+    if is_unwatched || watches.is_delivering.swap(true, Ordering::AcqRel) {
         return;
     }
     let state = state.clone();
     runtime::hand_off(move || {
         let watches = state.watches();
         loop {
-            match watches.tell_some(&state) {
+            match watches.deliver_next(&state) {
                 Ok(true) => continue,
-                Ok(false) => watches.is_telling.store(false, Ordering::Release),
+                Ok(false) => watches.is_delivering.store(false, Ordering::Release),
                 // The failed read has already raised the alarm that makes the node exit.
                 Err(_) => return,
             }
-            // A write that was applied while `is_telling` was set has started no thread, so this thread checks once more.
-            let is_done = watches.has_told(state.summary().revision());
-            if is_done || watches.is_telling.swap(true, Ordering::AcqRel) {
+            // A write that was applied while `is_delivering` was set has started no thread, so this thread checks once more.
+            let is_done = watches.has_delivered(state.summary().revision());
+            if is_done || watches.is_delivering.swap(true, Ordering::AcqRel) {
                 return;
             }
         }
@@ -194,7 +194,7 @@ impl Watches {
     }
 
     /// Delivers the next changes to the inboxes. Returns whether there may be more.
-    fn tell_some(&self, state: &WatchedState) -> Result<bool, StateError> {
+    fn deliver_next(&self, state: &WatchedState) -> Result<bool, StateError> {
         // The summary is published after the tables, so the tables that are read below have this revision.
         let newest = state.summary().revision();
         let from = {
@@ -210,7 +210,7 @@ impl Watches {
             if self.registry().wants_previous(change) { Interest::EventAndPrevious } else { Interest::Event }
         };
         let filled = match state
-            .read_tables(|tables| self.history(tables).next(from, newest, PIECE_MAX_BYTES, interest))?
+            .read_tables(|tables| self.history(tables).next(from, newest, BATCH_MAX_BYTES, interest))?
         {
             Next::Revisions { changes, up_to } => {
                 self.registry().deliver(&changes, up_to, self.inboxes.max_bytes)
@@ -221,10 +221,10 @@ impl Watches {
                 let retained = retain(state, from);
                 match Spans::find(state, from, &retained, watches)? {
                     Some(spans) => self.registry().deliver_large(from, &spans, &retained),
-                    None => self.registry().leave_behind(),
+                    None => self.registry().unregister_all(),
                 }
             }
-            Next::Compacted => self.registry().leave_behind(),
+            Next::Compacted => self.registry().unregister_all(),
         };
         #[cfg(madsim)]
         let filled = planted::lost_by(Bug::WatchNotWoken, filled);
@@ -232,7 +232,7 @@ impl Watches {
         if !filled.is_empty() {
             tokio::spawn(async move { filled.iter().for_each(|inbox| inbox.filled.notify_one()) });
         }
-        self.told.notify_waiters();
+        self.notified.notify_waiters();
         Ok(true)
     }
 
@@ -240,7 +240,7 @@ impl Watches {
         History { tables, shared: &self.shared }
     }
 
-    fn has_told(&self, revision: Revision) -> bool {
+    fn has_delivered(&self, revision: Revision) -> bool {
         let registry = self.registry();
         registry.watchers.is_empty() || registry.seen >= revision
     }
@@ -288,7 +288,7 @@ impl Registry {
                 wanted.extend(self.matching(change.candidate()).map(|(number, _)| (number, change)));
                 if size_of_val(&*wanted) > list_max_bytes {
                     self.seen = Revision(revision.0 - 1);
-                    filled.extend(self.leave_behind());
+                    filled.extend(self.unregister_all());
                     return filled;
                 }
             }
@@ -327,7 +327,7 @@ impl Registry {
     }
 
     /// Unregisters all watchers, which then read the history and notice any compaction. Returns the inboxes whose streams must be woken.
-    fn leave_behind(&mut self) -> Vec<Arc<Inbox>> {
+    fn unregister_all(&mut self) -> Vec<Arc<Inbox>> {
         let (next, mut filled) = (self.seen.next(), Vec::new());
         for watcher in self.watchers.values() {
             watcher.receive(Delivery::Behind { from: watcher.from.max(next) }, &mut filled);

@@ -15,10 +15,10 @@ use crate::mvcc::tables::Tables;
 use crate::mvcc::value::open_change;
 
 /// The most rows that one read of the history visits, whether a watch wants them or not. That takes a few milliseconds.
-const PIECE_MAX_ROWS: usize = 10_000;
+const BATCH_MAX_ROWS: usize = 10_000;
 
 /// The most memory for the changes from one read of complete revisions, not counting the last change.
-pub(super) const PIECE_MAX_BYTES: usize = 1024 * 1024;
+pub(super) const BATCH_MAX_BYTES: usize = 1024 * 1024;
 
 /// The most changes of one revision that one read returns. Each live watch gets its own list of them, so the list must stay short.
 const REVISION_MAX_COUNT: usize = 512;
@@ -100,7 +100,7 @@ fn key_value(key: &Bytes, live: KeyMeta, value: Bytes) -> KeyValue {
 }
 
 /// The result of one read of the history: the first of the requested changes. It may end in the middle of a revision.
-pub(super) struct Piece {
+pub(super) struct Batch {
     pub(super) changes: Vec<Changed>,
     /// The part of the span that was not read.
     pub(super) rest: Option<Span>,
@@ -141,8 +141,8 @@ impl History<'_> {
             // The watch begins at a future revision, so it has no changes yet and keeps its position.
             return Ok(Next::Revisions { changes: Vec::new(), up_to: Revision(from.0 - 1) });
         }
-        let piece = self.piece(Span::of_revisions(from, newest), max_bytes, interest)?;
-        let Some(Piece { mut changes, rest }) = piece else { return Ok(Next::Compacted) };
+        let batch = self.batch(Span::of_revisions(from, newest), max_bytes, interest)?;
+        let Some(Batch { mut changes, rest }) = batch else { return Ok(Next::Compacted) };
         Ok(match rest.map(|rest| rest.first.revision) {
             None => Next::Revisions { changes, up_to: newest },
             Some(unfinished) if unfinished == from => Next::Large,
@@ -155,12 +155,12 @@ impl History<'_> {
 
     /// Reads at least one row of a span, and stops once the changes take `max_bytes`. Returns `None` if some of the span
     /// is compacted.
-    pub(super) fn piece(
+    pub(super) fn batch(
         &self,
         span: Span,
         max_bytes: usize,
         mut interest: impl FnMut(Candidate<'_>) -> Interest,
-    ) -> Result<Option<Piece>, StateError> {
+    ) -> Result<Option<Batch>, StateError> {
         let compacted = Head::load(self.tables)?.revisions.compacted;
         let purged = head::load_purged(self.tables)?.map_or(Revision(0), |purged| purged.revision);
         if span.first.revision < compacted && span.first.revision <= purged {
@@ -173,20 +173,20 @@ impl History<'_> {
         let rows = self.tables.rows(Table::Changes, (Bound::Included(&first), Bound::Included(&last)))?;
         let (mut changes, mut bytes) = (Vec::<Changed>::new(), 0);
         for (row_count, row) in rows.enumerate() {
-            let (row, sealed) = row?;
+            let (row, stored) = row?;
             let at = ChangeId::from_key(&row)?;
             let earlier =
                 changes.len().checked_sub(REVISION_MAX_COUNT).map(|index| changes[index].at.revision);
-            if row_count >= PIECE_MAX_ROWS || bytes >= max_bytes || earlier == Some(at.revision) {
-                return Ok(Some(Piece { changes, rest: Some(Span { first: at, ..span }) }));
+            if row_count >= BATCH_MAX_ROWS || bytes >= max_bytes || earlier == Some(at.revision) {
+                return Ok(Some(Batch { changes, rest: Some(Span { first: at, ..span }) }));
             }
-            let (changed, value) = open_change(&row, &sealed)?;
+            let (changed, value) = open_change(&row, &stored)?;
             let interest = interest(Candidate { at, key: changed.key, is_put: changed.live.is_some() });
             if interest == Interest::Nothing {
                 continue;
             }
             let (key, value) =
-                (self.shared.key(at, &sealed, changed.key), self.shared.value(at, &sealed, value)?);
+                (self.shared.key(at, &stored, changed.key), self.shared.value(at, &stored, value)?);
             let previous = match changed.previous {
                 Previous::Put(before)
                     if interest == Interest::EventAndPrevious && at.revision > compacted =>
@@ -200,20 +200,20 @@ impl History<'_> {
             if change.shared_bytes() > max_bytes
                 && changes.last().is_some_and(|last| last.at.revision < at.revision)
             {
-                return Ok(Some(Piece { changes, rest: Some(Span { first: at, ..span }) }));
+                return Ok(Some(Batch { changes, rest: Some(Span { first: at, ..span }) }));
             }
             bytes += change.bytes();
             changes.push(change);
         }
-        Ok(Some(Piece { changes, rest: None }))
+        Ok(Some(Batch { changes, rest: None }))
     }
 
     /// The state that an earlier put gave a key.
     fn put_at(&self, at: ChangeId, key: &Bytes) -> Result<KeyValue, StateError> {
         let row = at.to_key();
-        let sealed = self.tables.get(Table::Changes, &row)?.ok_or_else(|| read::broken(key, at))?;
-        let (changed, value) = open_change(&row, &sealed)?;
+        let stored = self.tables.get(Table::Changes, &row)?.ok_or_else(|| read::broken(key, at))?;
+        let (changed, value) = open_change(&row, &stored)?;
         let live = changed.live.filter(|_| changed.key == key).ok_or_else(|| read::broken(key, at))?;
-        Ok(key_value(key, live, self.shared.value(at, &sealed, value)?))
+        Ok(key_value(key, live, self.shared.value(at, &stored, value)?))
     }
 }

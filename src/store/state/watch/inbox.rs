@@ -58,7 +58,7 @@ impl Inboxes {
 
     /// Whether an inbox may grow by `added_bytes`. Once half of the memory is in use, each inbox is limited to an equal share of the other
     /// half, or a few kilobytes, so that paused clients leave memory to others.
-    fn have_room(self: &Arc<Self>, inbox_bytes: usize, added_bytes: usize) -> bool {
+    fn have_capacity(self: &Arc<Self>, inbox_bytes: usize, added_bytes: usize) -> bool {
         let (bytes, half) = (self.bytes.load(Ordering::Relaxed) + added_bytes, self.max_bytes / 2);
         let inbox_bytes = inbox_bytes + added_bytes;
         bytes <= half
@@ -115,15 +115,15 @@ impl Queue {
 
     /// Adds a delivery, and returns true. If the queue is full, it adds [`Delivery::Behind`] instead, and returns false.
     pub(super) fn put(&mut self, id: i64, delivery: Delivery) -> bool {
-        let has_room = self.waiting.len() < INBOX_MAX_COUNT + self.watch_count
+        let fits = self.waiting.len() < INBOX_MAX_COUNT + self.watch_count
             && self.bytes < INBOX_MAX_BYTES
-            && self.all.have_room(self.bytes, delivery.bytes());
-        let delivery = if has_room { delivery } else { Delivery::Behind { from: delivery.revision() } };
+            && self.all.have_capacity(self.bytes, delivery.bytes());
+        let delivery = if fits { delivery } else { Delivery::Behind { from: delivery.revision() } };
         let bytes = delivery.bytes();
         self.bytes += bytes;
         self.all.bytes.fetch_add(bytes, Ordering::Relaxed);
         self.waiting.push_back((id, delivery));
-        has_room
+        fits
     }
 
     pub(super) fn take(&mut self) -> Option<(i64, Delivery)> {
@@ -157,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paused_streams_stay_within_the_total_and_leave_room_for_each_other() {
+    fn paused_streams_stay_within_the_total_and_leave_memory_for_each_other() {
         let all = Arc::new(Inboxes::new(1_000 * size_of::<Event>()));
         let inboxes = [(); 20].map(|()| Inbox::new(all.clone()));
         let delivery = || Delivery::Changes { events: vec![Event::default()], revision: Revision(1) };

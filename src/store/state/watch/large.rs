@@ -13,7 +13,7 @@ use std::time::Duration;
 use aspen_model::{Event, ReplyShare, Revision};
 use bytes::Bytes;
 
-use super::history::{Candidate, History, Interest, Piece, Span};
+use super::history::{Batch, Candidate, History, Interest, Span};
 use super::index::Index;
 use super::reservations::Recipient;
 use super::task::read_history;
@@ -97,13 +97,13 @@ impl Chunks {
             let read = move |newest: &History<'_>| {
                 let tables = retained.tables();
                 let history = History { tables: tables.as_ref().unwrap_or(newest.tables), ..*newest };
-                history.piece(span, CHUNK_MAX_BYTES, |change| watched.interest(change))
+                history.batch(span, CHUNK_MAX_BYTES, |change| watched.interest(change))
             };
             self.memory = ReplyShare::default();
-            let piece = read_history(&self.state, self.recipient, read, |piece| {
-                piece.as_ref().map_or(&[], |piece| &piece.changes)
+            let batch = read_history(&self.state, self.recipient, read, |batch| {
+                batch.as_ref().map_or(&[], |batch| &batch.changes)
             });
-            let (Some(Piece { changes, rest }), memory) = piece.await? else {
+            let (Some(Batch { changes, rest }), memory) = batch.await? else {
                 return Err(ChunkError::Compacted { oldest: self.state.summary().compacted() });
             };
             (self.rest, self.memory) = (rest, memory);
@@ -169,16 +169,16 @@ impl Spans {
         }
         let mut rest = Some(whole);
         while let Some(span) = rest {
-            let piece = state.read_tables(|newest| {
+            let batch = state.read_tables(|newest| {
                 let tables = retained.tables();
                 let tables = tables.as_ref().unwrap_or(newest);
-                state.watches().history(tables).piece(span, CHUNK_MAX_BYTES, |change| {
+                state.watches().history(tables).batch(span, CHUNK_MAX_BYTES, |change| {
                     spans.note(change);
                     Interest::Nothing
                 })
             });
-            let Some(piece) = piece? else { return Ok(None) };
-            rest = piece.rest;
+            let Some(batch) = batch? else { return Ok(None) };
+            rest = batch.rest;
         }
         Ok(Some(spans))
     }

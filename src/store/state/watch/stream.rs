@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use aspen_model::{Event, ReplyShare, Revision};
 
-use super::history::{History, Next, PIECE_MAX_BYTES, Span};
+use super::history::{BATCH_MAX_BYTES, History, Next, Span};
 use super::inbox::{Delivery, Inbox};
 use super::large::{ChunkError, Chunks, LargeRevision, retain};
 use super::reservations::Recipient;
@@ -21,14 +21,14 @@ use crate::mvcc::error::StateError;
 use crate::testing::planted::{self, Bug};
 
 /// One read of the history takes at most 1/64 of the memory for all such reads, so that many watches can catch up at once.
-const PIECES_MIN_COUNT: usize = 64;
+const BATCHES_MIN_COUNT: usize = 64;
 
 /// The watches of one stream.
 pub struct WatchStream {
     state: Arc<WatchedState>,
     inbox: Arc<Inbox>,
     /// The open watches, by the ids that the client uses.
-    known: BTreeMap<i64, Known>,
+    open: BTreeMap<i64, OpenWatch>,
     /// The watches that wait to read the history.
     behind: VecDeque<i64>,
     /// The read in progress, with the id of its watch. Nothing else is reported before its result.
@@ -40,7 +40,7 @@ pub struct WatchStream {
     memory: ReplyShare,
 }
 
-struct Known {
+struct OpenWatch {
     watched: Arc<Watched>,
     /// The watch's number in the registry of live watches, or `None` while it catches up from the history.
     number: Option<u64>,
@@ -49,7 +49,7 @@ struct Known {
     _open: Arc<()>,
 }
 
-impl Known {
+impl OpenWatch {
     /// Whether a client that resumes after this revision gets nothing twice, and nothing from before its start.
     fn may_report(&self, progress: Revision) -> bool {
         #[cfg(madsim)]
@@ -69,12 +69,12 @@ enum Read {
 
 impl WatchStream {
     pub(crate) fn new(state: Arc<WatchedState>) -> Self {
-        let (known, behind, memory) = Default::default();
+        let (open, behind, memory) = Default::default();
         let inbox = Arc::new(Inbox::new(state.watches().inboxes.clone()));
         Self {
             state,
             inbox,
-            known,
+            open,
             behind,
             reading: None,
             progress_of: None,
@@ -89,26 +89,26 @@ impl WatchStream {
         #[cfg(madsim)]
         let from = if planted::has(Bug::WatchResumesLate) { from.map(Revision::next) } else { from };
         let (from, open) = (from.unwrap_or(newest.next()), self.state.watches().open.clone());
-        self.known.insert(id, Known { watched: Arc::new(watched), number: None, from, _open: open });
-        self.inbox.queue().watch_count = self.known.len();
-        self.enter(id, from);
+        self.open.insert(id, OpenWatch { watched: Arc::new(watched), number: None, from, _open: open });
+        self.inbox.queue().watch_count = self.open.len();
+        self.register(id, from);
         newest
     }
 
     /// Ends a watch. It reports nothing more.
     pub fn remove(&mut self, id: i64) -> bool {
-        let is_known = self.known.contains_key(&id);
-        if is_known {
+        let is_open = self.open.contains_key(&id);
+        if is_open {
             self.remove_all(&[id].into());
         }
-        is_known
+        is_open
     }
 
     /// Ends several watches, with one pass over the stream's inbox.
     pub fn remove_all(&mut self, ids: &BTreeSet<i64>) {
         let mut was_any_behind = false;
-        for known in ids.iter().filter_map(|id| self.known.remove(id)) {
-            match known.number {
+        for watch in ids.iter().filter_map(|id| self.open.remove(id)) {
+            match watch.number {
                 Some(number) => self.state.watches().registry().remove(number),
                 None => was_any_behind = true,
             }
@@ -119,7 +119,7 @@ impl WatchStream {
         self.reading.take_if(|(reader, _)| ids.contains(reader));
         let mut queue = self.inbox.queue();
         queue.forget(|id| ids.contains(&id));
-        queue.watch_count = self.known.len();
+        queue.watch_count = self.open.len();
     }
 
     /// Makes [`Self::next`] report progress once all watches have reported what was applied before this call. If a watch begins at a
@@ -134,8 +134,8 @@ impl WatchStream {
         let seen = self.state.watches().registry().seen;
         let mut busy = self.inbox.queue().ids();
         busy.extend(self.reading.as_ref().map(|(id, _)| *id));
-        let is_live = |known: &Known| known.number.is_some() && known.may_report(seen);
-        let idle = ids.filter(|id| !busy.contains(id) && self.known.get(id).is_some_and(is_live));
+        let is_live = |watch: &OpenWatch| watch.number.is_some() && watch.may_report(seen);
+        let idle = ids.filter(|id| !busy.contains(id) && self.open.get(id).is_some_and(is_live));
         idle.map(|id| (id, seen)).collect()
     }
 
@@ -161,19 +161,19 @@ impl WatchStream {
             if let Some((id, task)) = &mut self.reading {
                 let (id, read) = (*id, task.result().await);
                 self.reading = None;
-                if let Some(news) = self.finish(id, read?) {
-                    return Ok(news);
+                if let Some(notification) = self.finish(id, read?) {
+                    return Ok(notification);
                 }
             }
-            let mut told = pin!(state.watches().told.notified());
-            told.as_mut().enable();
+            let mut notified = pin!(state.watches().notified.notified());
+            notified.as_mut().enable();
             let delivery = inbox.queue().take();
             if let Some((id, delivery)) = delivery {
-                if let Some(news) = self.take(id, delivery) {
-                    return Ok(news);
+                if let Some(notification) = self.take(id, delivery) {
+                    return Ok(notification);
                 }
             } else if let Some(id) = self.behind.pop_front() {
-                let Known { watched, from, .. } = &self.known[&id];
+                let OpenWatch { watched, from, .. } = &self.open[&id];
                 self.reading =
                     Some((id, Task::spawn(read_from(state.clone(), self.recipient, watched.clone(), *from))));
             } else if let Some(revision) = self.progress() {
@@ -182,14 +182,14 @@ impl WatchStream {
             } else {
                 tokio::select! {
                     () = inbox.filled.notified() => {}
-                    () = told, if self.progress_of.is_some() => {}
+                    () = notified, if self.progress_of.is_some() => {}
                 }
             }
         }
     }
 
     fn take(&mut self, id: i64, delivery: Delivery) -> Option<News> {
-        let known = self.known.get_mut(&id)?;
+        let watch = self.open.get_mut(&id)?;
         match delivery {
             Delivery::Changes { events, revision } => {
                 self.recipient.begin_sending(&events);
@@ -200,7 +200,7 @@ impl WatchStream {
                     Some((id, Task::spawn(read_if_few(self.state.clone(), self.recipient, large))));
             }
             Delivery::Behind { from } => {
-                (known.number, known.from) = (None, from);
+                (watch.number, watch.from) = (None, from);
                 self.behind.push_back(id);
             }
         }
@@ -208,7 +208,7 @@ impl WatchStream {
     }
 
     fn finish(&mut self, id: i64, read: Read) -> Option<News> {
-        let (news, up_to) = match read {
+        let (notification, up_to) = match read {
             Read::Events { events, up_to, memory } => {
                 self.memory = memory;
                 self.recipient.begin_sending(&events);
@@ -222,26 +222,26 @@ impl WatchStream {
             }
             Read::Compacted => {
                 // `oldest` must lie after the revision that just failed: after an import, even the compacted revision cannot be watched.
-                let oldest = self.state.summary().compacted().max(self.known[&id].from.next());
+                let oldest = self.state.summary().compacted().max(self.open[&id].from.next());
                 self.remove(id);
                 return Some(News::Compacted { id, oldest });
             }
         };
-        if self.known[&id].number.is_none() {
-            self.enter(id, up_to.next());
+        if self.open[&id].number.is_none() {
+            self.register(id, up_to.next());
         }
-        news
+        notification
     }
 
     /// Registers a watch for live delivery from a revision on. If delivery has passed that revision, the watch reads the history first.
-    fn enter(&mut self, id: i64, from: Revision) {
-        let known = self.known.get_mut(&id).expect("the watch has not ended");
-        let watcher = Watcher { id, watched: known.watched.clone(), from, inbox: self.inbox.clone() };
+    fn register(&mut self, id: i64, from: Revision) {
+        let watch = self.open.get_mut(&id).expect("the watch has not ended");
+        let watcher = Watcher { id, watched: watch.watched.clone(), from, inbox: self.inbox.clone() };
         let mut registry = self.state.watches().registry();
         // The newest revision is read under the lock, so every later write is delivered to this watch.
-        (known.number, known.from) = (registry.add(watcher, self.state.summary().revision()), from);
+        (watch.number, watch.from) = (registry.add(watcher, self.state.summary().revision()), from);
         drop(registry);
-        if known.number.is_none() {
+        if watch.number.is_none() {
             self.behind.push_back(id);
         }
     }
@@ -249,20 +249,20 @@ impl WatchStream {
     /// The revision that all watches have reached, if it answers the progress request. No watch may be reading the history.
     fn progress(&self) -> Option<Revision> {
         let asked = self.progress_of?;
-        if self.known.is_empty() {
+        if self.open.is_empty() {
             return Some(self.state.summary().revision());
         }
         // `seen` is read before the inbox, so all deliveries up to `seen` have reached the inbox.
         let seen = self.state.watches().registry().seen;
         let has_all = seen >= asked && self.inbox.queue().is_empty();
-        (has_all && self.known.values().all(|known| known.may_report(seen))).then_some(seen)
+        (has_all && self.open.values().all(|watch| watch.may_report(seen))).then_some(seen)
     }
 }
 
 impl Drop for WatchStream {
     fn drop(&mut self) {
         // The lock is released after each watch, so that a stream with very many watches does not block other streams.
-        for number in self.known.values().filter_map(|known| known.number) {
+        for number in self.open.values().filter_map(|watch| watch.number) {
             self.state.watches().registry().remove(number);
         }
     }
@@ -278,7 +278,7 @@ async fn read_from(
     // The summary is published after the tables, so the tables that are read below have this revision.
     let (newest, wanted) = (state.summary().revision(), watched.clone());
     let max_bytes =
-        PIECE_MAX_BYTES.min(state.watches().reservations.memory.usage().capacity / PIECES_MIN_COUNT);
+        BATCH_MAX_BYTES.min(state.watches().reservations.memory.usage().capacity / BATCHES_MIN_COUNT);
     let read =
         move |history: &History<'_>| history.next(from, newest, max_bytes, |change| wanted.interest(change));
     let (next, memory) = read_history(&state, recipient, read, Next::changes).await?;

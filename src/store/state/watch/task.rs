@@ -26,7 +26,7 @@ impl<T: Send + 'static> Task<T> {
 
     /// Waits for the result. Cancelling the wait loses nothing.
     pub(super) async fn result(&mut self) -> Result<T, StateError> {
-        (&mut self.0).await.map_err(|error| ended(io::Error::other(error.to_string())))?
+        (&mut self.0).await.map_err(|error| task_error(io::Error::other(error.to_string())))?
     }
 }
 
@@ -49,13 +49,13 @@ pub(super) async fn read_history<T: Send + 'static>(
     let mut task = Task::spawn(async move {
         let (watches, mut reserved) = (state.watches(), None);
         loop {
-            let turn = watches.readers.clone().acquire_owned().await.expect("nobody closes the semaphore");
+            let permit = watches.readers.clone().acquire_owned().await.expect("nobody closes the semaphore");
             let (state, read) = (state.clone(), read.clone());
             let reading = runtime::blocking(move || {
-                (state.read_tables(|tables| read(&state.watches().history(tables))), turn)
+                (state.read_tables(|tables| read(&state.watches().history(tables))), permit)
             });
             // The permit is held until the result has reserved its memory or is dropped, so only a few uncharged results exist at once.
-            let (result, turn) = reading.await.map_err(ended)?;
+            let (result, permit) = reading.await.map_err(task_error)?;
             let result = result?;
             let reservation =
                 reserved.or_else(|| watches.reservations.reserve(recipient, changes_in(&result)));
@@ -63,7 +63,7 @@ pub(super) async fn read_history<T: Send + 'static>(
             if reservation.clone().now_or_never().flatten().is_some() {
                 return Ok((result, ReplyShare::new(reservation)));
             }
-            drop((result, turn));
+            drop((result, permit));
             let is_granted = reservation.clone().await.is_some();
             reserved = is_granted.then_some(reservation);
         }
@@ -71,6 +71,6 @@ pub(super) async fn read_history<T: Send + 'static>(
     task.result().await
 }
 
-fn ended(error: io::Error) -> StateError {
+fn task_error(error: io::Error) -> StateError {
     StateError::database(redb::Error::Io(error))
 }
