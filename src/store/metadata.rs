@@ -48,7 +48,7 @@ const BOOTS_MAX_COUNT: usize = 256;
 
 /// The format of a data directory that this build creates or migrates.
 ///
-/// Both releases 9a7cb37 and 7a7473f wrote 1. A directory of the first is migrated ([`crate::apply::legacy`]). One of the second
+/// Both releases 0.1.0 and 0.1.1 wrote 1. A directory of the first is migrated ([`crate::apply::legacy`]). One of the second
 /// keeps its number, so that a downgrade stays possible until the cluster's version rises.
 const FORMAT: u32 = 2;
 

@@ -80,7 +80,7 @@ impl BatchEntry {
 pub(crate) enum BatchPayload {
     Blank,
     Request(LoggedRequest),
-    /// A command that release 9a7cb37 logged.
+    /// A command that release 0.1.0 logged.
     Legacy(legacy::Command),
     Membership(StoredMembership),
 }
@@ -448,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lineage_is_the_same_if_release_d3cc058_has_applied_the_rise_to_version_5() {
+    fn the_lineage_is_the_same_if_release_0_1_3_has_applied_the_rise_to_version_5() {
         let rise = entry(0, &Request::new(Admission::raise_version(ClusterVersion::FIFTH)));
         let (mut current, mut upgraded) = (TableWriter::default(), TableWriter::default());
         upgraded.put_header(Table::Admissions, admissions::VERSION_KEY, &ClusterVersion::FIFTH);

@@ -1,4 +1,4 @@
-//! The commands of release 9a7cb37, which its log entries still hold after a [migration](crate::offline::migration).
+//! The commands of release 0.1.0, which its log entries still hold after a [migration](crate::offline::migration).
 //!
 //! An old command is applied by the rules of its release, whenever and wherever that happens.
 //!

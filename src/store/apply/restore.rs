@@ -132,7 +132,7 @@ impl Applier<'_> {
         if crc32c::crc32c(rows) != checksum {
             return Ok(Err(bad(format!("chunk {number} fails its checksum"))));
         }
-        // Rows of release 9a7cb37 are converted here and not before they are logged, because the restore's commit names the
+        // Rows of release 0.1.0 are converted here and not before they are logged, because the restore's commit names the
         // checksums of the chunks as they were sent.
         let is_old = packed.is_none() && limits.allows_old_rows && legacy_backup::is_old_chunk(rows);
         let converted = is_old.then(|| legacy_backup::convert(rows)).flatten();

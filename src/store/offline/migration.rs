@@ -1,4 +1,4 @@
-//! Migrates a data directory of release 9a7cb37.
+//! Migrates a data directory of release 0.1.0.
 //!
 //! That release kept its log in `raft.redb`, its history as an undo log, and its commands in postcard. A node converts
 //! the checkpointed state once, at its start ([`migrate`]), and copies the log entry by entry. Log ids, votes and the

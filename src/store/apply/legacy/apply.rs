@@ -1,4 +1,4 @@
-//! Applies a command of release 9a7cb37 to today's tables, by the rules of that release.
+//! Applies a command of release 0.1.0 to today's tables, by the rules of that release.
 //!
 //! Its clients were told what those rules decided: a delete and a range are cut at their limits, a transaction may write
 //! a key twice, `not_equal` holds for an absent value, and the first write has revision 1.

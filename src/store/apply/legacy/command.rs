@@ -1,4 +1,4 @@
-//! The commands and replies of release 9a7cb37.
+//! The commands and replies of release 0.1.0.
 //!
 //! A command is the byte `01`, then postcard. No protobuf message begins with that byte, because it would name field 0.
 //! This command sets the key `k` to `v`:
@@ -28,7 +28,7 @@ use crate::types::Proposal;
 
 const COMMAND_VERSION: u8 = 1;
 
-/// A write that release 9a7cb37 logged. No client can send one.
+/// A write that release 0.1.0 logged. No client can send one.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Command {
     pub(crate) session: Option<SessionTag>,

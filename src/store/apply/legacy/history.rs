@@ -1,4 +1,4 @@
-//! Compaction by the rules of release 9a7cb37.
+//! Compaction by the rules of release 0.1.0.
 //!
 //! That release had one undo record for each change, which held what the key was before. A compaction dropped the oldest
 //! records, a bounded number at a time, and the revision of the last one became the oldest that could be read.
@@ -19,7 +19,7 @@ use crate::mvcc::head;
 use crate::mvcc::table::Table;
 use crate::mvcc::tables::Tables;
 
-/// The most changes whose history one compaction command of release 9a7cb37 dropped.
+/// The most changes whose history one compaction command of release 0.1.0 dropped.
 const STEP_MAX_RECORDS: usize = 1_000;
 
 /// Does one step of a compaction. The reply says whether the compaction is complete.

@@ -1,4 +1,4 @@
-//! The logged steps of a restore by release 9a7cb37.
+//! The logged steps of a restore by release 0.1.0.
 //!
 //! They follow today's rules, with two exceptions: the rows of a chunk have no time to live, and raising the revision
 //! drops the history at once.

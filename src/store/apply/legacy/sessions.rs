@@ -1,4 +1,4 @@
-//! Sessions by the rules of release 9a7cb37.
+//! Sessions by the rules of release 0.1.0.
 //!
 //! The rules are today's, but the limit on stored replies counted them in the old encoding. That sum decided
 //! which sessions were forgotten, and so which later writes were refused. It is kept in its own row of the

@@ -79,7 +79,7 @@ pub enum Decoded {
 /// The layout of all rows of a file.
 #[derive(Clone, Copy, Debug)]
 enum Layout {
-    /// The layout of release 9a7cb37.
+    /// The layout of release 0.1.0.
     Old,
     Plain,
     Compressed,

@@ -27,7 +27,7 @@ pub(crate) struct RowLimits {
     value_max_bytes: usize,
     /// The limit for the length of the key and the value together.
     row_max_bytes: usize,
-    /// Whether a logged chunk may have the layout of 9a7cb37.
+    /// Whether a logged chunk may have the layout of 0.1.0.
     pub(crate) allows_old_rows: bool,
 }
 

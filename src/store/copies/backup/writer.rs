@@ -162,7 +162,7 @@ impl<W: Write> BackupWriter<W> {
         Self::begin_as(out, PLAIN_VERSION, header, catalog)
     }
 
-    /// Like [`Self::begin`], for any format with plain rows. Format 1 gets the layout of release 7a7473f.
+    /// Like [`Self::begin`], for any format with plain rows. Format 1 gets the layout of release 0.1.1.
     pub(super) fn begin_as(
         out: W,
         format: u32,

@@ -24,8 +24,8 @@ use crate::types::SnapshotMeta;
 // The magic and the version are stored and sent, so they must stay stable.
 const MAGIC: Magic = *b"ASPENSNP";
 const VERSION: u32 = 2;
-/// The same layout under the number that release 7a7473f reads. It is written while the cluster has version 1, and so may
-/// have members of that release. Release 9a7cb37 used the number for other tables; a migration removes its snapshots.
+/// The same layout under the number that release 0.1.1 reads. It is written while the cluster has version 1, and so may
+/// have members of that release. Release 0.1.0 used the number for other tables; a migration removes its snapshots.
 const FIRST_VERSION: u32 = 1;
 
 /// Why bytes are not a usable snapshot.
@@ -98,7 +98,7 @@ pub(crate) fn write(tables: &Tables, out: &mut impl Write) -> io::Result<Snapsho
     Ok(meta)
 }
 
-/// Whether a snapshot is of a cluster that may have members of release 7a7473f.
+/// Whether a snapshot is of a cluster that may have members of release 0.1.1.
 pub(crate) fn is_for_first_version(mut input: impl Read) -> Result<bool, SnapshotError> {
     match blocks::read_start(&mut input, MAGIC, FIRST_VERSION) {
         Err(BlockError::Version { .. }) => Ok(false),

@@ -88,7 +88,7 @@ fn chunk_that_is_missing_is_noticed_although_the_others_are_whole() {
 }
 
 #[test]
-fn snapshots_keep_the_number_that_7a7473f_reads_until_the_cluster_has_version_2() {
+fn snapshots_keep_the_number_that_0_1_1_reads_until_the_cluster_has_version_2() {
     let mut tables = crate::mvcc::tables::TableWriter::default();
     for (version, number) in
         [(aspen_model::ClusterVersion::FIRST, 1), (aspen_model::ClusterVersion::SECOND, 2)]

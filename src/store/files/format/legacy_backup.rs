@@ -1,15 +1,15 @@
 //! Backups of format 1, a number that two releases gave to different layouts of a row.
 //!
 //! ```text
-//! 9a7cb37:  key length | key | created | changed | version | lease |           value length | value
-//! 7a7473f:  key length | key | created | changed | version | lease | lease TTL | value length | value
+//! 0.1.0:  key length | key | created | changed | version | lease |           value length | value
+//! 0.1.1:  key length | key | created | changed | version | lease | lease TTL | value length | value
 //! ```
 //!
-//! Lengths have 4 bytes and the other numbers 8. Format 2 has the layout of 7a7473f.
+//! Lengths have 4 bytes and the other numbers 8. Format 2 has the layout of 0.1.1.
 //!
 //! # Invariants
-//! - Rows that fit the newer layout are never converted, so a backup of 7a7473f is never misread.
-//! - A chunk of 9a7cb37 whose first row has lease 0 never fits the newer layout. That release had no leases, and only its
+//! - Rows that fit the newer layout are never converted, so a backup of 0.1.1 is never misread.
+//! - A chunk of 0.1.0 whose first row has lease 0 never fits the newer layout. That release had no leases, and only its
 //!   iroh client could store another number. After lease 0 the newer layout demands eight zero bytes.
 //!   Those would be an empty value followed by an empty key, and no key is empty.
 
@@ -24,12 +24,12 @@ const HISTORY_BYTES: usize = 3 * size_of::<u64>();
 /// A lease of 0 and its TTL.
 const NO_LEASE: [u8; 2 * size_of::<u64>()] = [0; 16];
 
-/// Whether the rows of a chunk have the layout of 9a7cb37.
+/// Whether the rows of a chunk have the layout of 0.1.0.
 pub fn is_old_chunk(rows: &[u8]) -> bool {
     !fits(rows, take_new_row) && fits(rows, take_old_row)
 }
 
-/// Converts rows of 9a7cb37 to the current layout. Returns `None` if they are cut off.
+/// Converts rows of 0.1.0 to the current layout. Returns `None` if they are cut off.
 ///
 /// The lease field had no effect in that release. It becomes 0, so that the key still never expires.
 pub(crate) fn convert(mut rows: &[u8]) -> Option<Vec<u8>> {
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_of_7a7473f_that_also_parses_in_the_old_layout_keeps_its_lease() {
+    fn a_row_of_0_1_1_that_also_parses_in_the_old_layout_keeps_its_lease() {
         // The old layout reads the TTL as the length of a value that ends with the row.
         let rows = row(b"k", &[7, 60], &[b'v'; 52]);
         assert!(fits(&rows, take_old_row));
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_of_9a7cb37_that_also_parses_in_the_new_layout_keeps_its_value() {
+    fn a_row_of_0_1_0_that_also_parses_in_the_new_layout_keeps_its_value() {
         // The new layout reads the first eight bytes of the value as the end of the TTL and a length.
         let value = b"\0\0\0\0\x03\0\0\0abc";
         let rows = row(b"k", &[0], value);
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_of_9a7cb37_does_not_make_a_key_expire() {
+    fn a_lease_of_0_1_0_does_not_make_a_key_expire() {
         let rows = row(b"k", &[7], b"v");
         assert!(is_old_chunk(&rows));
         assert_eq!(convert(&rows), Some(row(b"k", &[0, 0], b"v")));

@@ -12,8 +12,8 @@ use crate::mvcc::table::Table;
 
 pub(super) type Raw = &'static [u8];
 
-/// The format that stores each row in one part. Release 7a7473f uses it, but neither writes nor checks its number. Format 1 is that of
-/// release 9a7cb37, whose tables have other names.
+/// The format that stores each row in one part. Release 0.1.1 uses it, but neither writes nor checks its number. Format 1 is that of
+/// release 0.1.0, whose tables have other names.
 const WHOLE_ROWS_FORMAT: u32 = 2;
 
 /// The newest format, which has the tables of [`super::split_rows`].
@@ -51,7 +51,7 @@ fn has_split_rows(format: &impl ReadableTable<(), u32>) -> Result<bool, StateErr
     }
 }
 
-/// Makes the tables of a new database, in the format that release 7a7473f reads.
+/// Makes the tables of a new database, in the format that release 0.1.1 reads.
 pub(crate) fn create_all(transaction: &WriteTransaction) -> Result<(), StateError> {
     create_in_format(transaction, WHOLE_ROWS_FORMAT)
 }

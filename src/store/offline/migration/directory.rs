@@ -1,4 +1,4 @@
-//! Migrates a data directory of release 9a7cb37.
+//! Migrates a data directory of release 0.1.0.
 //!
 //! 1. The new state and the new log are written beside the old files, made durable, and verified.
 //! 2. One transaction raises the format in the metadata. This is the commit point: both earlier releases refuse the
@@ -33,7 +33,7 @@ use crate::wal::import::LogImport;
 /// The new state until it replaces the old one. Must stay stable.
 pub(super) const MIGRATED_STATE_FILE: &str = "state.redb.migrated";
 
-/// The format in the metadata of release 9a7cb37. Release 7a7473f wrote the same number for other files.
+/// The format in the metadata of release 0.1.0. Release 0.1.1 wrote the same number for other files.
 const OLD_FORMAT: u32 = 1;
 
 /// Page cache of the new state while it is written and verified.
@@ -42,13 +42,13 @@ const CACHE_BYTES: usize = 64 * 1024 * 1024;
 /// The stage of a directory's migration.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// The metadata has format 1. Only the state file shows whether release 9a7cb37 or 7a7473f wrote the directory.
+    /// The metadata has format 1. Only the state file shows whether release 0.1.0 or 0.1.1 wrote the directory.
     Old,
     /// The migration has passed its commit point.
     Committed,
 }
 
-/// Migrates a data directory if release 9a7cb37 wrote it, and returns whether it did. The caller holds the
+/// Migrates a data directory if release 0.1.0 wrote it, and returns whether it did. The caller holds the
 /// directory's lock. `report` gets a message about the progress every few seconds, and can stop the
 /// migration.
 ///

@@ -18,7 +18,7 @@ pub(super) fn if_corrupt(dir: &Path) -> String {
     )
 }
 
-/// Why a data directory of release 9a7cb37 was not migrated.
+/// Why a data directory of release 0.1.0 was not migrated.
 #[derive(Debug, thiserror::Error)]
 pub enum MigrationError {
     /// An old file is corrupt, or cannot be read.

@@ -1,4 +1,4 @@
-//! Reads the log of release 9a7cb37: `raft.redb`, with a table of entries by index and one of single facts.
+//! Reads the log of release 0.1.0: `raft.redb`, with a table of entries by index and one of single facts.
 //!
 //! Entries, votes and log ids are encoded as they are today.
 

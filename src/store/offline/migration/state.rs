@@ -1,4 +1,4 @@
-//! Reads the state of release 9a7cb37, and converts it to today's rows.
+//! Reads the state of release 0.1.0, and converts it to today's rows.
 //!
 //! | old table | row | becomes |
 //! |---|---|---|

@@ -1,4 +1,4 @@
-//! Migrations of files that release 9a7cb37 wrote.
+//! Migrations of files that release 0.1.0 wrote.
 
 use std::fs;
 use std::ops::ControlFlow;

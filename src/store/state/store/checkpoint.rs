@@ -135,7 +135,7 @@ impl Store {
         Ok(true)
     }
 
-    /// Marks the database with the newest format once the cluster is past its first version, and so cannot go back to release 7a7473f.
+    /// Marks the database with the newest format once the cluster is past its first version, and so cannot go back to release 0.1.1.
     pub(super) fn update_format(&self, transaction: &WriteTransaction) -> Result<(), StateError> {
         match admissions::cluster_version(&self.admissions())? {
             ClusterVersion::FIRST => Ok(()),
