@@ -38,7 +38,7 @@ use crate::peer::bootstrap::apply;
 use crate::peer::bootstrap::by_name::{self, Answer, Proved};
 use crate::peer::bootstrap::join::{JOIN_REQUEST_MAX_BYTES, JoinProtocol, JoinRequest, Welcomed};
 use crate::peer::raft::snapshot::Length;
-use crate::peer::raft::snapshot::receive::take_in;
+use crate::peer::raft::snapshot::receive::receive_chunks;
 use crate::peer::split::statement::{STATEMENT_MAX_BYTES, Statement};
 use crate::peer::tunnel::{self, ClientTicket, Report};
 use crate::ticket::join::{JoinSecret, JoinTicket};
@@ -47,9 +47,9 @@ use crate::wire::frame::{
     StreamError, WIRE_MESSAGE_MAX_BYTES, next_len, read_first, read_first_within, read_rest,
 };
 use crate::wire::messages::{
-    Append, AppendStream, CastVote, ForwardAnswer, ForwardStream, Forwarded, Hello, HelloProtocol,
-    InstallSnapshot, OfferAnswer, OfferSnapshot, RaftRpcProtocol, Refusal, SnapshotRpcProtocol, TellMembers,
-    TellReached, VouchTo, Welcome,
+    Append, AppendStream, CastVote, ForwardAnswer, ForwardStream, Forwarded, GossipTo, Hello, HelloProtocol,
+    InstallSnapshot, OfferAnswer, OfferSnapshot, RaftRpcProtocol, Refusal, ReportDurablePosition,
+    ReportMembers, SnapshotRpcProtocol, Welcome,
 };
 use crate::wire::mux::Numbered;
 use crate::wire::raft::{AppendReply, AppendRequest, SnapshotReply, TransferReply, VoteReply};
@@ -232,19 +232,19 @@ pub fn wire_snapshot(input: &[u8]) -> bool {
                 }
                 None => return false,
             };
-            let mut pieces: Vec<Result<Bytes, String>> = Vec::new();
-            if !further(&mut recv, WIRE_MESSAGE_MAX_BYTES, |piece| pieces.push(Ok(piece))) {
-                pieces.push(Err("it broke off".to_owned()));
+            let mut chunks: Vec<Result<Bytes, String>> = Vec::new();
+            if !further(&mut recv, WIRE_MESSAGE_MAX_BYTES, |chunk| chunks.push(Ok(chunk))) {
+                chunks.push(Err("it broke off".to_owned()));
             }
             let arrived = async {
                 let mut incoming = fuzz::inbox().begin().await.expect("the disk has room");
-                take_in(length, futures::stream::iter(pieces), &mut incoming, |_| async { Ok(()) })
+                receive_chunks(length, futures::stream::iter(chunks), &mut incoming, |_| async { Ok(()) })
                     .await
                     .ok()?;
                 let data = incoming.finish().await.expect("the disk works");
                 assert!(allowed.contains(&data.len()), "a snapshot is as long as it was announced");
-                let pieces: Vec<Bytes> = data.chunks().try_collect().await.expect("it was just written");
-                Some(pieces.concat())
+                let chunks: Vec<Bytes> = data.chunks().try_collect().await.expect("it was just written");
+                Some(chunks.concat())
             };
             let arrived = RUNTIME.with(|runtime| runtime.block_on(arrived));
             arrived.is_some_and(|snapshot| fuzz::snapshot_file(&snapshot))
@@ -388,8 +388,10 @@ pub fn raft_seeds() -> Seeds {
     let leader = LeaderHint { node_id: NodeId(2), http_addr: None };
     let refused = KvError::NotLeader { leader, reason: "it was cut off".to_owned() };
     let members = Members { log_id: Some(log_id(1)), nodes: [(NodeId(1), some_info())].into() };
-    let reached =
-        TellReached { boot: 7, reached: DurablePosition { log: Some(log_id(5)), vote: Some(vote) } };
+    let reached = ReportDurablePosition {
+        boot: 7,
+        reached: DurablePosition { log: Some(log_id(5)), vote: Some(vote) },
+    };
     let view = FoundingView {
         founders: None,
         cluster_id: Some(a_cluster()),
@@ -419,9 +421,9 @@ pub fn raft_seeds() -> Seeds {
         ("proposed", answer(4, &Ok::<_, ClusterError>(ForwardReply::Proposed { index: 7, reply }))),
         ("refused", answer(4, &Err::<ForwardReply, _>(ClusterError::from(refused)))),
         ("members", answer(5, &members)),
-        ("vouch-to", seed(0, &[message(&RaftRpcProtocol::VouchTo(VouchTo(newcomer)))])),
-        ("tell-members", seed(0, &[message(&RaftRpcProtocol::TellMembers(TellMembers(members)))])),
-        ("tell-reached", seed(0, &[message(&RaftRpcProtocol::TellReached(reached))])),
+        ("vouch-to", seed(0, &[message(&RaftRpcProtocol::GossipTo(GossipTo(newcomer)))])),
+        ("tell-members", seed(0, &[message(&RaftRpcProtocol::ReportMembers(ReportMembers(members)))])),
+        ("tell-reached", seed(0, &[message(&RaftRpcProtocol::ReportDurablePosition(reached))])),
         ("founding", answer(7, &view)),
         ("founding-refused", answer(8, &Err::<(), _>(FoundingRefusal::NotFirst(NodeId(1))))),
     ]
@@ -479,11 +481,11 @@ pub fn snapshot_seeds() -> Seeds {
         len: snapshot.len() as u64,
     };
     let (begin, end) = snapshot.split_at(20);
-    let pieces = [begin, end].map(|piece| message(&Bytes::copy_from_slice(piece)));
+    let chunks = [begin, end].map(|chunk| message(&Bytes::copy_from_slice(chunk)));
     let first = message(&SnapshotRpcProtocol::Install(header));
     let installed = Vote::new(3, NodeId(1));
     vec![
-        ("install", seed(0, &[&[first][..], &pieces].concat())),
+        ("install", seed(0, &[&[first][..], &chunks].concat())),
         ("installed", answer(1, &Ok::<_, String>(installed))),
     ]
 }

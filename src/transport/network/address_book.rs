@@ -46,7 +46,7 @@ struct State {
     /// The address on the last direct path to the owner of each key.
     working: BTreeMap<PublicKey, SocketAddr>,
     /// Unverified addresses of each node, which other sources have reported since its last hello.
-    hearsay: BTreeMap<NodeId, NodeInfo>,
+    unverified: BTreeMap<NodeId, NodeInfo>,
     /// The host names in the settings, each with the addresses that it last resolved to.
     host_names: BTreeMap<PublicKey, BTreeMap<HostName, Vec<SocketAddr>>>,
     lookup: Option<MemoryLookup>,
@@ -79,7 +79,7 @@ impl AddressBook {
         let (mut state, node_id) = (self.lock(), peer.node_id);
         state.known.declare(peer)?;
         state.heard.remove(&node_id);
-        state.hearsay.remove(&node_id);
+        state.unverified.remove(&node_id);
         state.publish(node_id);
         drop(state);
         self.notify();
@@ -100,7 +100,7 @@ impl AddressBook {
         state.known.forget(node_id);
         if state.known.info(node_id).is_none() {
             state.heard.remove(&node_id);
-            state.hearsay.remove(&node_id);
+            state.unverified.remove(&node_id);
         }
         drop(state);
         self.notify();
@@ -130,9 +130,9 @@ impl AddressBook {
     }
 
     /// Applies the list of removed members in this node's state, and returns the keys that are no longer admitted.
-    pub fn set_former_members(&self, told: &[PublicKey]) -> Vec<PublicKey> {
+    pub fn set_former_members(&self, former: &[PublicKey]) -> Vec<PublicKey> {
         let mut state = self.lock();
-        let dismissed = state.known.set_former_members(told);
+        let dismissed = state.known.set_former_members(former);
         let keys = state.dismiss(dismissed);
         drop(state);
         self.notify();
@@ -161,7 +161,7 @@ impl AddressBook {
                 tracing::info!(peer = %by, "node {by} reported a newer membership than this node's log has");
             }
         }
-        state.forget_what_strangers_said();
+        state.forget_addresses_of_unknown_nodes();
         state.publish_members();
         drop(state);
         self.notify();
@@ -218,9 +218,9 @@ impl AddressBook {
             return Vec::new();
         }
         info.addresses.truncate(PEER_ADDRESSES_MAX_COUNT);
-        let was_told = state.hearsay.remove(&node_id).is_some();
+        let had_unverified = state.unverified.remove(&node_id).is_some();
         let before = state.heard.insert(node_id, info.clone());
-        if before.as_ref() == Some(&info) && !was_told {
+        if before.as_ref() == Some(&info) && !had_unverified {
             return Vec::new();
         }
         state.publish(node_id);
@@ -233,7 +233,7 @@ impl AddressBook {
 
     /// Records unverified addresses for the owner of a key, such as those from gossip or mDNS. They are ignored unless
     /// one of them is new, and are forgotten at the node's next hello.
-    pub(crate) fn told_of(&self, key: &PublicKey, addresses: impl IntoIterator<Item = SocketAddr>) {
+    pub(crate) fn note_unverified(&self, key: &PublicKey, addresses: impl IntoIterator<Item = SocketAddr>) {
         let mut state = self.lock();
         let Some(node_id) = state.known.admitted(key) else { return };
         let Some(known) = state.merged(node_id) else { return };
@@ -241,7 +241,7 @@ impl AddressBook {
         if addresses.iter().all(|addr| known.addresses.contains(addr)) {
             return;
         }
-        state.hearsay.insert(node_id, NodeInfo { public_key: *key, addresses, ..NodeInfo::default() });
+        state.unverified.insert(node_id, NodeInfo { public_key: *key, addresses, ..NodeInfo::default() });
         state.publish(node_id);
         drop(state);
         self.notify();
@@ -306,7 +306,7 @@ impl State {
             known,
             heard: BTreeMap::new(),
             working: BTreeMap::new(),
-            hearsay: BTreeMap::new(),
+            unverified: BTreeMap::new(),
             host_names: BTreeMap::new(),
             lookup: None,
             loopback_relay: None,
@@ -323,7 +323,7 @@ impl State {
             tracing::warn!(peer = %node_id, "a peer is no longer admitted: {why}");
         }
         ignored.iter().for_each(|entry| tracing::warn!("{entry}"));
-        self.forget_what_strangers_said();
+        self.forget_addresses_of_unknown_nodes();
         removed
     }
 
@@ -335,14 +335,15 @@ impl State {
 
     /// Forgets the addresses of nodes that are no longer known. If an ID returns with another key, it belongs to
     /// another node, so the old addresses do not apply.
-    fn forget_what_strangers_said(&mut self) {
-        let (mut heard, mut hearsay) = (std::mem::take(&mut self.heard), std::mem::take(&mut self.hearsay));
-        for said in [&mut heard, &mut hearsay] {
-            said.retain(|node_id, said| {
-                self.known.info(*node_id).is_some_and(|known| known.public_key == said.public_key)
+    fn forget_addresses_of_unknown_nodes(&mut self) {
+        let (mut heard, mut unverified) =
+            (std::mem::take(&mut self.heard), std::mem::take(&mut self.unverified));
+        for infos in [&mut heard, &mut unverified] {
+            infos.retain(|node_id, info| {
+                self.known.info(*node_id).is_some_and(|known| known.public_key == info.public_key)
             });
         }
-        (self.heard, self.hearsay) = (heard, hearsay);
+        (self.heard, self.unverified) = (heard, unverified);
         let mut working = std::mem::take(&mut self.working);
         working.retain(|key, _| self.known.admitted(key).is_some());
         self.working = working;

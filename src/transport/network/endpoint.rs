@@ -31,7 +31,7 @@ use iroh_relay::server::Metrics as RelayMetrics;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
-use self::allowlist::{AllowedKeys, HandshakeCheck, StrangerLog};
+use self::allowlist::{AllowedKeys, HandshakeCheck, RejectionLog};
 use self::candidates::Connections;
 use self::observed::ObservedAddresses;
 use self::quic::{LinkTimeouts, quic};
@@ -111,7 +111,7 @@ pub struct NodeEndpoint {
     pub(crate) unresolved: Failures,
     pub(crate) observed: ObservedAddresses,
     announced: watch::Receiver<Vec<SocketAddr>>,
-    pub(crate) stranger_log: StrangerLog,
+    pub(crate) rejection_log: RejectionLog,
     /// Counts the connections of unknown keys that iroh has been given.
     pub(crate) unknown_count: Arc<AtomicU64>,
     pub(crate) relay_metrics: Option<Arc<RelayMetrics>>,
@@ -154,7 +154,7 @@ impl NodeEndpoint {
             let (networks, connections) = (settings.networks, Connections::default());
             let allowed_keys = AllowedKeys::new(book.clone(), settings.access.clone());
             let refused = |reason: String| BindError::socket(reach.bind_addr, reason);
-            let (stranger_log, unknown_count) = (StrangerLog::default(), Arc::<AtomicU64>::default());
+            let (rejection_log, unknown_count) = (RejectionLog::default(), Arc::<AtomicU64>::default());
             let builder = for_iroh
                 .builder(settings.secret_key, &outbound.behind(relays.as_deref()))
                 .map_err(refused)?
@@ -162,7 +162,7 @@ impl NodeEndpoint {
                 .address_lookup(lookup.clone())
                 .hooks(HandshakeCheck::new(
                     allowed_keys.clone(),
-                    stranger_log.clone(),
+                    rejection_log.clone(),
                     unknown_count.clone(),
                     metadata.clone(),
                 ))
@@ -190,7 +190,7 @@ impl NodeEndpoint {
                 reach,
                 networks,
                 http_addr: settings.http_addr,
-                stranger_log,
+                rejection_log,
                 unknown_count,
                 relay_metrics: settings.serves_relay.then(Arc::default),
                 relays,
@@ -285,8 +285,8 @@ impl NodeEndpoint {
         let mut registry = Registry::default();
         let sub_registry = registry.sub_registry_with_prefix("aspen_iroh");
         sub_registry.register_all(self.iroh.metrics());
-        if let Some(figures) = &self.relay_metrics {
-            sub_registry.register(figures.clone());
+        if let Some(metrics) = &self.relay_metrics {
+            sub_registry.register(metrics.clone());
         }
         let mut text = String::new();
         registry.encode_openmetrics_to_writer(&mut text).map_err(|_| std::fmt::Error)?;

@@ -28,7 +28,7 @@ use hyper_util::rt::TokioIo;
 use iroh_relay::http::RELAY_PROBE_PATH;
 use iroh_relay::server::http_server::RelayServiceWithNotify;
 use iroh_relay::server::streams::MaybeTlsStream;
-use iroh_relay::server::{Handlers, Metrics as RelayFigures, RelayService};
+use iroh_relay::server::{Handlers, Metrics as RelayMetrics, RelayService};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -61,12 +61,12 @@ pub(crate) fn handlers() -> Handlers {
 }
 
 /// Accepts connections. It never returns.
-pub(crate) async fn accept(listener: TcpListener, service: &RelayService, figures: &Arc<RelayFigures>) {
-    let places = ConnectionLimit::new(RELAY_ARRIVALS_MAX_COUNT, RELAY_ARRIVALS_OF_SOURCE_MAX_COUNT);
+pub(crate) async fn accept(listener: TcpListener, service: &RelayService, metrics: &Arc<RelayMetrics>) {
+    let slots = ConnectionLimit::new(RELAY_ARRIVALS_MAX_COUNT, RELAY_ARRIVALS_OF_SOURCE_MAX_COUNT);
     let mut closed = LogThrottle::default();
     let mut arrivals = JoinSet::new();
     loop {
-        let room = places.room().await;
+        let permit = slots.room().await;
         let (stream, addr) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
@@ -76,7 +76,7 @@ pub(crate) async fn accept(listener: TcpListener, service: &RelayService, figure
             }
         };
         while arrivals.try_join_next().is_some() {}
-        let Some(place) = places.take_in(room, Source::at(addr)) else {
+        let Some(slot) = slots.take_in(permit, Source::at(addr)) else {
             if let Some(count) = closed.note(Instant::now()) {
                 tracing::warn!(
                     "relay connection limit: closed {count} connections, the last one from {addr}. One address may have {RELAY_ARRIVALS_OF_SOURCE_MAX_COUNT} unauthenticated connections"
@@ -84,12 +84,17 @@ pub(crate) async fn accept(listener: TcpListener, service: &RelayService, figure
             }
             continue;
         };
-        arrivals.spawn(see_in(stream, service.clone(), figures.clone(), place));
+        arrivals.spawn(serve_until_admitted(stream, service.clone(), metrics.clone(), slot));
     }
 }
 
 /// Serves a connection, and holds its slot, until its caller is admitted or the connection has ended.
-async fn see_in(stream: TcpStream, service: RelayService, figures: Arc<RelayFigures>, place: Place) {
+async fn serve_until_admitted(
+    stream: TcpStream,
+    service: RelayService,
+    metrics: Arc<RelayMetrics>,
+    slot: Place,
+) {
     let tether = match Tether::to(&stream) {
         Ok(tether) => tether,
         Err(error) => {
@@ -99,12 +104,12 @@ async fn see_in(stream: TcpStream, service: RelayService, figures: Arc<RelayFigu
     };
     // Nagle's algorithm would hold a datagram back until the one before it is acknowledged.
     stream.set_nodelay(true).ok();
-    figures.http_connections.inc();
+    metrics.http_connections.inc();
     let decided = CancellationToken::new();
     let spoken = speak(stream, service, decided.clone().drop_guard());
     let served = async {
         if let Err(error) = spoken.await {
-            figures.http_connections_errored.inc();
+            metrics.http_connections_errored.inc();
             tracing::debug!("a connection to the relay ended: {error}");
         }
         decided.cancelled().await;
@@ -117,8 +122,8 @@ async fn see_in(stream: TcpStream, service: RelayService, figures: Arc<RelayFigu
         // The library drops the request once it sees that the socket is shut down. The slot stays taken until then.
         decided.cancelled().await;
     }
-    figures.http_connections_closed.inc();
-    drop(place);
+    metrics.http_connections_closed.inc();
+    drop(slot);
 }
 
 /// Serves HTTP until the connection ends or is upgraded to the relay's protocol.

@@ -68,7 +68,7 @@ pub(crate) async fn read_opening<T: DeserializeOwned>(
         && let Some(reason) = refusal(protocol_of(connection), &bytes, endpoint.node_id())
     {
         let key = public_key(&connection.remote_id());
-        if endpoint.stranger_log.is_worth_a_line(key) {
+        if endpoint.rejection_log.should_log(key) {
             tracing::warn!(%key, "refused a connection: {reason}");
         }
         connection.close(VarInt::from_u32(REFUSED), reason.as_bytes());

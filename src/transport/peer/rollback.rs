@@ -8,7 +8,7 @@ use async_trait::async_trait;
 
 use super::connection::call::call;
 use super::connection::dialer::Dialer;
-use crate::wire::messages::{Compare, TellReached};
+use crate::wire::messages::{Compare, ReportDurablePosition};
 
 /// The other members, over this node's connections.
 pub(crate) struct Witnesses(pub Dialer);
@@ -27,7 +27,7 @@ impl Wire for Witnesses {
     }
 
     async fn tell(&self, member: NodeId, boot: u64, reached: DurablePosition) -> Option<DurablePosition> {
-        let (request, limit) = (TellReached { boot, reached }, self.0.endpoint.timeouts.rpc);
+        let (request, limit) = (ReportDurablePosition { boot, reached }, self.0.endpoint.timeouts.rpc);
         call(self.0.callee(member), limit, |client| async move { client.rpc(request).await }).await.ok()
     }
 

@@ -131,8 +131,8 @@ impl Server {
                     incoming = server.dialer.endpoint.iroh.accept() => incoming.ok_or_else(|| server.why_closed())?,
                 };
                 let source = source_of(&incoming.remote_addr());
-                let Some((incoming, held)) = server.let_enter(incoming, source) else { continue };
-                connections.spawn(server.clone().serve(incoming, source, held));
+                let Some((incoming, slot)) = server.let_enter(incoming, source) else { continue };
+                connections.spawn(server.clone().serve(incoming, source, slot));
             }
         })
     }
@@ -145,46 +145,46 @@ impl Server {
     }
 
     /// Serves one connection, which keeps its slot among the handshakes until it is admitted.
-    async fn serve(self: Arc<Self>, incoming: Incoming, source: Source, held: Place) {
+    async fn serve(self: Arc<Self>, incoming: Incoming, source: Source, slot: Place) {
         let (handlers, began) = (&self.handlers, Instant::now());
         let Some(connection) = self.shake_hands(incoming, source).await else { return };
         let endpoint = &self.dialer.endpoint;
         match Protocol::accepted(connection.alpn()).handler {
             Handler::Rpc => {
-                if let Some(connection) = self.admit_node(connection, source, held, began).await {
+                if let Some(connection) = self.admit_node(connection, source, slot, began).await {
                     self.rpc.serve_connection(&connection, handlers).await;
                 }
             }
             Handler::Control => {
                 if let Some(protocol) = ControlProtocol::of(connection.alpn())
-                    && let Some(connection) = self.admit_node(connection, source, held, began).await
+                    && let Some(connection) = self.admit_node(connection, source, slot, began).await
                 {
                     ControlConnection::pass_on(&endpoint.book, connection, protocol, &handlers.control);
                 }
             }
-            Handler::Tunnel => self.serve_client(&connection, source, held, handlers.tunnels.as_ref()).await,
+            Handler::Tunnel => self.serve_client(&connection, source, slot, handlers.tunnels.as_ref()).await,
             Handler::Join => {
-                drop(held);
+                drop(slot);
                 if !self.joins.serve_join(&connection, handlers).await {
                     metrics::counter!("aspen_joins_refused_total").increment(1);
-                    self.gate.note_stranger(source, Instant::now());
+                    self.gate.note_unauthenticated(source, Instant::now());
                 }
             }
-            Handler::Name => self.serve_by_name(&connection, source, held).await,
+            Handler::Name => self.serve_by_name(&connection, source, slot).await,
             Handler::Apply => match apply::serve(endpoint, handlers, &connection).await {
                 true => self.gate.note_admitted(source),
-                false => self.gate.note_stranger(source, Instant::now()),
+                false => self.gate.note_unauthenticated(source, Instant::now()),
             },
             Handler::Vouchers => {
                 vouchers::serve(endpoint, &handlers.raft, &connection).await;
                 match endpoint.book.admitted(&public_key(&connection.remote_id())) {
                     Some(_) => self.gate.note_admitted(source),
-                    None => self.gate.note_stranger(source, Instant::now()),
+                    None => self.gate.note_unauthenticated(source, Instant::now()),
                 }
             }
             Handler::Recovery => match &self.split {
                 Some(split) if split.serve(&connection, began).await => self.gate.note_admitted(source),
-                _ => self.gate.note_stranger(source, Instant::now()),
+                _ => self.gate.note_unauthenticated(source, Instant::now()),
             },
         }
     }
@@ -194,7 +194,7 @@ impl Server {
         &self,
         connection: Connection,
         source: Source,
-        held: Place,
+        slot: Place,
         began: Instant,
     ) -> Option<Connection> {
         if self.dialer.guard().is_replaced() {
@@ -202,21 +202,21 @@ impl Server {
             return None;
         }
         let connection = self.welcome(connection, began).await?;
-        drop(held);
+        drop(slot);
         self.gate.note_admitted(source);
         let_loose(&connection);
         Some(connection)
     }
 
     /// Serves a caller that must prove the cluster secret, and keeps its slot among the handshakes until it has.
-    async fn serve_by_name(&self, connection: &Connection, source: Source, held: Place) {
+    async fn serve_by_name(&self, connection: &Connection, source: Source, slot: Place) {
         let names = self.names.borrow().clone();
         match names {
-            Some(names) if names.serve(connection, held).await => return self.gate.note_admitted(source),
+            Some(names) if names.serve(connection, slot).await => return self.gate.note_admitted(source),
             Some(_) => {}
             None => by_name::refuse(connection),
         }
-        self.gate.note_stranger(source, Instant::now());
+        self.gate.note_unauthenticated(source, Instant::now());
     }
 
     /// Serves a client, which keeps its slot among the handshakes until it is admitted.
@@ -224,16 +224,16 @@ impl Server {
         &self,
         connection: &Connection,
         source: Source,
-        held: Place,
+        slot: Place,
         tunnels: Option<&Tunnels>,
     ) {
         let Some(tunnels) = tunnels else { return };
         // A caller with an unknown key is charged to the rate limit at once, even if it goes on to present a ticket.
         if !self.dialer.endpoint.allowed_keys.knows(&public_key(&connection.remote_id())) {
-            self.gate.note_stranger(source, Instant::now());
+            self.gate.note_unauthenticated(source, Instant::now());
         }
         let Some(admitted) = self.tunnels.admit_client(connection, tunnels).await else { return };
-        drop(held);
+        drop(slot);
         self.gate.note_admitted(source);
         let_loose(connection);
         self.tunnels.serve_tunnel(connection, admitted, tunnels).await;
@@ -244,7 +244,7 @@ impl Server {
         let (addr, is_proven) = (incoming.remote_addr(), incoming.remote_addr_validated());
         let now = Instant::now();
         match self.gate.knock(source, is_proven, now, || self.is_known_at(&addr)) {
-            Entry::Granted(place) => return Some((incoming, place)),
+            Entry::Granted(slot) => return Some((incoming, slot)),
             Entry::Unproven => {
                 if let Err(error) = incoming.retry() {
                     error.into_incoming().ignore();
@@ -255,7 +255,7 @@ impl Server {
                 if let Some(count) = self.gate.note_refusal(now) {
                     tracing::warn!(
                         "rate limit: refused {count} connections from unknown peers before the handshake, the last one from {}",
-                        place(&addr)
+                        format_address(&addr)
                     );
                 }
                 incoming.refuse();
@@ -312,13 +312,13 @@ impl Server {
                 is_proven
             }
             Err(_) => {
-                tracing::debug!("a handshake with {} timed out", place(&addr));
+                tracing::debug!("a handshake with {} timed out", format_address(&addr));
                 is_proven
             }
         };
         // A known node is never charged to the rate limit, whatever the reason for its rejection.
         if is_there && !self.is_known_at(&addr) {
-            self.gate.note_stranger(source, Instant::now());
+            self.gate.note_unauthenticated(source, Instant::now());
         }
         None
     }
@@ -347,8 +347,8 @@ impl Server {
     fn note_refused(&self, key: &PublicKey) -> Option<u64> {
         // Unknown callers share one throttle, because there may be any number of them.
         let caller = self.dialer.endpoint.book.admitted(key);
-        let mut lines = self.refused.lock().expect("no code panics while it holds this lock");
-        lines.entry(caller).or_default().note(Instant::now())
+        let mut throttles = self.refused.lock().expect("no code panics while it holds this lock");
+        throttles.entry(caller).or_default().note(Instant::now())
     }
 
     async fn answer_hello(&self, connection: &Connection, began: Instant) -> Result<bool, StreamError> {
@@ -364,18 +364,18 @@ impl Server {
                 tracing::warn!(peer = %claimed, count, "a hello from node {claimed} was refused: {refusal}");
             }
         }
-        let said = answer.as_ref().ok().map(|welcome| welcome.info.clone());
+        let announced = answer.as_ref().ok().map(|welcome| welcome.info.clone());
         tx.send(answer).await.map_err(|error| StreamError::Send(error.to_string()))?;
-        let accepted = said.is_some();
-        if let Some(own) = said {
-            self.dialer.links.note_told(public_key(&connection.remote_id()), own);
+        let accepted = announced.is_some();
+        if let Some(own) = announced {
+            self.dialer.links.note_announced(public_key(&connection.remote_id()), own);
         }
         Ok(accepted)
     }
 }
 
 /// Formats a caller's address for a log line.
-fn place(addr: &IncomingAddr) -> String {
+fn format_address(addr: &IncomingAddr) -> String {
     match addr {
         IncomingAddr::Ip(addr) => addr.to_string(),
         IncomingAddr::Relay { endpoint_id, .. } => format!("{} through a relay", endpoint_id.fmt_short()),

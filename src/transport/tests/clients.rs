@@ -5,7 +5,7 @@ use crate::wire::messages::{ALPN_RAFT, ALPN_SNAPSHOT, HelloProtocol, REFUSED};
 
 #[tokio::test]
 async fn a_clients_key_gets_onto_no_protocol_of_nodes() {
-    let (recorder, figures) = recorder();
+    let (recorder, metrics) = recorder();
     let _recording = metrics::set_default_local_recorder(&recorder);
     let node = TestNode::start(1).await;
     let client = Caller::start(Identity::of_client()).await;
@@ -16,7 +16,7 @@ async fn a_clients_key_gets_onto_no_protocol_of_nodes() {
         let (code, reason) = closed(&connection).await;
         assert_eq!(code, u64::from(REFUSED));
         assert_eq!(reason, "the key is neither a member's nor a declared peer's");
-        assert_eq!(counted(&figures, "aspen_transport_rejected_total"), count);
+        assert_eq!(counted(&metrics, "aspen_transport_rejected_total"), count);
     }
     assert_eq!(node.service.asked(), 0);
 }

@@ -39,9 +39,9 @@ async fn a_declared_peer_that_is_no_member_is_refused_and_not_called_unreachable
 #[tokio::test]
 async fn an_unknown_key_is_refused_in_the_handshake() {
     let node = TestNode::start(1).await;
-    let stranger = Caller::start(Identity::of(2)).await;
+    let unauthenticated = Caller::start(Identity::of(2)).await;
     for alpn in [ALPN_ACTOR, ALPN_AGENT] {
-        let connection = stranger.connect_for(&node, alpn).await;
+        let connection = unauthenticated.connect_for(&node, alpn).await;
         assert_eq!(closed(&connection).await, (u64::from(REFUSED), "the key is not a member's".to_owned()));
     }
     assert!(node.control.is_empty());

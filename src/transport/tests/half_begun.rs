@@ -75,7 +75,7 @@ fn begin_handshakes(node: &TestNode, caller: &Arc<Caller>, wire: SocketAddr) -> 
 
 #[tokio::test]
 async fn one_address_that_begins_handshakes_keeps_nobody_out_and_is_refused_in_the_end() {
-    let (recorder, figures) = recorder();
+    let (recorder, metrics) = recorder();
     let _recording = metrics::set_default_local_recorder(&recorder);
     let node = TestNode::start(1).await;
     let known = Caller::known_to(&node).await;
@@ -84,16 +84,20 @@ async fn one_address_that_begins_handshakes_keeps_nobody_out_and_is_refused_in_t
     let _callers = begin_handshakes(&node, &half, wire);
 
     let begun = Instant::now();
-    let figure = |name| counted(&figures, name);
+    let metric = |name| counted(&metrics, name);
     let until = async |name: &'static str| {
-        while figure(name) == 0 {
+        while metric(name) == 0 {
             assert!(begun.elapsed() < PATIENCE, "{name} stays at 0");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
     until("aspen_transport_handshakes_dropped_total").await;
-    let stranger = Caller::start(Identity::of(4)).await;
-    assert_eq!(closed(&stranger.connect(&node).await).await.0, u64::from(REFUSED), "it had its handshake");
+    let unauthenticated = Caller::start(Identity::of(4)).await;
+    assert_eq!(
+        closed(&unauthenticated.connect(&node).await).await.0,
+        u64::from(REFUSED),
+        "it had its handshake"
+    );
     known.enter(&node).await;
 
     until("aspen_transport_strangers_refused_total").await;

@@ -14,7 +14,7 @@ use super::support::{
 use super::whole_members::eventually;
 use crate::peer::connection::errors::LinkError;
 use crate::peer::connection::links::ConnectionClass;
-use crate::peer::connection::rate_limit::STRANGERS_OF_SOURCE_MAX_COUNT;
+use crate::peer::connection::rate_limit::UNAUTHENTICATED_OF_SOURCE_MAX_COUNT;
 use crate::peer::discovery::peers::KnownPeers;
 use crate::wire::messages::{
     ALPN_APPLY, ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, ALPN_RECOVERY, ALPN_VOUCHER, Forwarded, Hello,
@@ -27,43 +27,43 @@ fn read_index() -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn a_strangers_key_gets_nothing_and_is_counted() {
-    let (recorder, figures) = recorder();
+async fn an_unknown_key_gets_nothing_and_is_counted() {
+    let (recorder, metrics) = recorder();
     let _recording = metrics::set_default_local_recorder(&recorder);
     let node = TestNode::start(1).await;
-    let stranger = Caller::start(Identity::of(2)).await;
+    let unauthenticated = Caller::start(Identity::of(2)).await;
 
     for attempt in 1..=3 {
-        let connection = stranger.connect(&node).await;
-        let hello = framed(&HelloProtocol::Hello(stranger.hello_to(&node)));
+        let connection = unauthenticated.connect(&node).await;
+        let hello = framed(&HelloProtocol::Hello(unauthenticated.hello_to(&node)));
         assert_eq!(send_raw(&connection, &hello).await, b"");
         assert_eq!(send_raw(&connection, &read_index()).await, b"");
         let (code, reason) = closed(&connection).await;
         assert_eq!(code, u64::from(REFUSED));
         assert_eq!(reason, "the key is neither a member's nor a declared peer's");
-        assert_eq!(counted(&figures, "aspen_transport_rejected_total"), attempt);
+        assert_eq!(counted(&metrics, "aspen_transport_rejected_total"), attempt);
     }
     assert_eq!(node.service.asked(), 0);
 }
 
 #[tokio::test]
-async fn a_strangers_key_opens_no_protocol_but_those_of_tickets() {
-    let (recorder, figures) = recorder();
+async fn an_unknown_key_opens_no_protocol_but_those_of_tickets() {
+    let (recorder, metrics) = recorder();
     let _recording = metrics::set_default_local_recorder(&recorder);
     let node = TestNode::start(1).await;
-    let stranger = Caller::start(Identity::of(2)).await;
+    let unauthenticated = Caller::start(Identity::of(2)).await;
     let with_tickets = [ALPN_JOIN, ALPN_CLIENT, ALPN_NAME, ALPN_RECOVERY, ALPN_APPLY, ALPN_VOUCHER];
     let closed_doors =
         PROTOCOLS.iter().map(|protocol| protocol.name).filter(|alpn| !with_tickets.contains(alpn));
     for (count, alpn) in (1..).zip(closed_doors) {
-        let connection = stranger.connect_for(&node, alpn).await;
+        let connection = unauthenticated.connect_for(&node, alpn).await;
         assert_eq!(send_raw(&connection, &read_index()).await, b"");
         assert_eq!(closed(&connection).await.0, u64::from(REFUSED));
-        assert_eq!(counted(&figures, "aspen_transport_rejected_total"), count);
+        assert_eq!(counted(&metrics, "aspen_transport_rejected_total"), count);
     }
     // There it is asked for a ticket, and served nothing else.
     for alpn in with_tickets {
-        let connection = stranger.connect_for(&node, alpn).await;
+        let connection = unauthenticated.connect_for(&node, alpn).await;
         assert_eq!(send_raw(&connection, &read_index()).await, b"");
         closed(&connection).await;
     }
@@ -71,30 +71,30 @@ async fn a_strangers_key_opens_no_protocol_but_those_of_tickets() {
 }
 
 #[tokio::test]
-async fn strangers_that_keep_calling_are_refused_unseen_and_a_known_node_beside_them_is_not() {
-    let (recorder, figures) = recorder();
+async fn unauthenticated_peers_that_keep_calling_are_refused_unseen_and_a_known_node_beside_them_is_not() {
+    let (recorder, metrics) = recorder();
     let _recording = metrics::set_default_local_recorder(&recorder);
     let node = TestNode::start(1).await;
     let known = Caller::known_to(&node).await;
-    let stranger = Caller::start(Identity::of(3)).await;
-    let refused = || counted(&figures, "aspen_transport_strangers_refused_total");
+    let unauthenticated = Caller::start(Identity::of(3)).await;
+    let refused = || counted(&metrics, "aspen_transport_strangers_refused_total");
     let begun = Instant::now();
     while refused() == 0 {
         assert!(begun.elapsed() < PATIENCE, "so many are not turned away one by one");
         let calls = (0..20).map(|_| async {
-            if let Ok(connection) = stranger.try_connect(&node).await {
+            if let Ok(connection) = unauthenticated.try_connect(&node).await {
                 closed(&connection).await;
             }
         });
         futures::future::join_all(calls).await;
     }
-    assert!(counted(&figures, "aspen_transport_rejected_total") >= STRANGERS_OF_SOURCE_MAX_COUNT);
+    assert!(counted(&metrics, "aspen_transport_rejected_total") >= UNAUTHENTICATED_OF_SOURCE_MAX_COUNT);
     let connection = known.enter(&node).await;
     assert_ne!(send_raw(&connection, &read_index()).await, b"");
 }
 
 #[tokio::test]
-async fn a_node_that_is_not_let_in_learns_why() {
+async fn a_node_that_is_not_admitted_learns_why() {
     let (first, second) = (TestNode::start(1).await, TestNode::start(2).await);
     second.knows(&first.peer());
     let error = second.transport.connection(first.id(), ConnectionClass::Control).await.unwrap_err();
@@ -109,7 +109,7 @@ async fn a_node_that_is_not_let_in_learns_why() {
 
 #[tokio::test]
 async fn a_hello_that_is_wrong_is_refused_with_the_reason() {
-    let (recorder, figures) = recorder();
+    let (recorder, metrics) = recorder();
     let _recording = metrics::set_default_local_recorder(&recorder);
     let node = TestNode::start(1).await;
     let (own, theirs) = (ClusterId::random(), ClusterId::random());
@@ -136,7 +136,7 @@ async fn a_hello_that_is_wrong_is_refused_with_the_reason() {
     for (count, (hello, refusal)) in (1..).zip(refusals) {
         let connection = caller.connect(&node).await;
         assert_eq!(say(&connection, hello).await.unwrap().unwrap_err(), refusal);
-        assert_eq!(counted(&figures, "aspen_transport_hellos_refused_total"), count);
+        assert_eq!(counted(&metrics, "aspen_transport_hellos_refused_total"), count);
         refused.push((connection, refusal));
     }
     for (connection, refusal) in refused {

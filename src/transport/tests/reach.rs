@@ -18,7 +18,7 @@ use crate::peer::raft::network::Network;
 const CONNECT: Duration = Duration::from_millis(500);
 
 /// A node that gives up early, and a peer at an address where nobody answers.
-async fn node_and_silent_peer() -> (TestNode, UdpSocket) {
+async fn node_and_unresponsive_peer() -> (TestNode, UdpSocket) {
     let timeouts = LinkTimeouts { connect: CONNECT, ..LinkTimeouts::lan() };
     let node = TestNode::start_as(Identity::of(1), timeouts).await;
     let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -28,18 +28,18 @@ async fn node_and_silent_peer() -> (TestNode, UdpSocket) {
 
 #[tokio::test]
 async fn a_dial_to_a_silent_peer_fails_within_its_bound() {
-    let (node, _silent) = node_and_silent_peer().await;
-    for lane in [ConnectionClass::Data, ConnectionClass::Control, ConnectionClass::Snapshot] {
+    let (node, _silent) = node_and_unresponsive_peer().await;
+    for class in [ConnectionClass::Data, ConnectionClass::Control, ConnectionClass::Snapshot] {
         let begun = Instant::now();
-        let error = node.transport.connection(NodeId(2), lane).await.unwrap_err();
-        assert!(begun.elapsed() < CONNECT * 3, "{lane:?}: {:?}", begun.elapsed());
+        let error = node.transport.connection(NodeId(2), class).await.unwrap_err();
+        assert!(begun.elapsed() < CONNECT * 3, "{class:?}: {:?}", begun.elapsed());
         assert_eq!(node.transport.last_error(NodeId(2)), Some(error.to_string()));
     }
 }
 
 #[tokio::test]
 async fn a_vote_that_cannot_be_asked_for_is_an_error_within_its_bound() {
-    let (node, _silent) = node_and_silent_peer().await;
+    let (node, _silent) = node_and_unresponsive_peer().await;
     let mut client = Network::new(node.transport.clone()).new_client(NodeId(2), &NodeInfo::default()).await;
     let option = RPCOption::new(Duration::from_millis(200));
     let request = VoteRequest::new(Vote::new(1, NodeId(1)), None);
@@ -100,7 +100,7 @@ async fn a_peer_that_restarts_on_another_port_is_reached_once_it_has_said_hello(
 
 #[tokio::test]
 async fn a_member_whose_address_in_the_membership_is_old_is_reached_where_it_said_it_is() {
-    let (node, silent) = node_and_silent_peer().await;
+    let (node, silent) = node_and_unresponsive_peer().await;
     let moved = TestNode::start(3).await;
     moved.knows(&node.peer());
     let mut old = moved.peer();

@@ -1,4 +1,4 @@
-//! The relay that a node serves, and those who come to it without being let in.
+//! The relay that a node serves, and callers that it does not admit.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
@@ -90,7 +90,7 @@ async fn is_closed(stream: &mut TcpStream) {
 
 #[tokio::test]
 async fn connections_that_prove_no_key_end_in_time_and_those_of_one_address_keep_nobody_out() {
-    let (recorder, figures) = recorder();
+    let (recorder, metrics) = recorder();
     let _recording = metrics::set_default_local_recorder(&recorder);
     let relay = Relay::start().await;
     let begun = Instant::now();
@@ -107,8 +107,8 @@ async fn connections_that_prove_no_key_end_in_time_and_those_of_one_address_keep
     assert_eq!(closed, RELAY_ARRIVALS_MAX_COUNT * 2 - silent.len());
 
     let _client = relay.enter().await.unwrap();
-    let stranger = relay.enter_as(SecretKey::generate()).await.unwrap_err();
-    assert!(stranger.contains("only a cluster's members, declared peers and clients"), "{stranger}");
+    let refusal = relay.enter_as(SecretKey::generate()).await.unwrap_err();
+    assert!(refusal.contains("only a cluster's members, declared peers and clients"), "{refusal}");
     assert!(begun.elapsed() < LIMIT, "the silent ones were there meanwhile: {:?}", begun.elapsed());
 
     for stream in &mut silent {
@@ -117,7 +117,7 @@ async fn connections_that_prove_no_key_end_in_time_and_those_of_one_address_keep
     let took = begun.elapsed();
     assert!(took >= LIMIT && took < LIMIT * 2, "{took:?}");
     assert!(is_asked_for_a_key(&mut relay.silent_from(1).await).await, "there is room again");
-    assert_eq!(counted(&figures, "aspen_relay_connections"), 1, "who was let in stays");
+    assert_eq!(counted(&metrics, "aspen_relay_connections"), 1, "who was let in stays");
 }
 
 #[tokio::test]
@@ -148,7 +148,7 @@ async fn connections_without_a_key_end_with_the_relay() {
 }
 
 #[tokio::test]
-async fn a_client_too_many_is_told_so_and_comes_in_once_another_has_left() {
+async fn a_client_too_many_is_notified_and_is_admitted_once_another_has_left() {
     let relay = Relay::start().await;
     let mut clients = Vec::new();
     for _ in 0..RELAY_CLIENTS_MAX_COUNT {

@@ -23,9 +23,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::wire::messages::{
-    AgreeToFounding, Append, AppendStream, AskFounding, AskMembers, AskVouchers, CastPreVote, CastVote,
-    Compare, ForwardStream, Forwarded, HandOver, InstallSnapshot, OfferAnswer, OfferGrowing, OfferSnapshot,
-    RaftRpcProtocol, SnapshotRpcProtocol, TellMembers, TellObserved, TellReached, VouchTo,
+    AgreeToBootstrap, Append, AppendStream, AskBootstrap, AskMembers, AskVouchers, CastPreVote, CastVote,
+    Compare, ForwardStream, Forwarded, GossipTo, InstallSnapshot, OfferAnswer, OfferGrowing, OfferSnapshot,
+    RaftRpcProtocol, ReportDurablePosition, ReportMembers, ReportObservedAddress, SnapshotRpcProtocol,
+    TransferLeadership,
 };
 use crate::wire::raft::{self, SnapshotReply, TransferRefusal, VoteReply, append_reply, append_result};
 
@@ -119,7 +120,7 @@ fn elections() -> Vec<String> {
         sample("granted", &voted(candidate(), Some(log_id(8)), true)),
         sample("denied", &voted(leader(), None, false)),
         sample("withheld", &Err::<VoteReply, _>("no".to_owned())),
-        sample("transfer", &RaftRpcProtocol::TransferLeader(HandOver(transfer.into()))),
+        sample("transfer", &RaftRpcProtocol::TransferLeader(TransferLeadership(transfer.into()))),
         sample("transfer-accepted", &Ok::<_, String>(Ok::<_, TransferRefusal>(()))),
         sample(
             "vote-changed",
@@ -175,13 +176,19 @@ fn other_requests() -> Vec<String> {
         sample("ask-members", &RaftRpcProtocol::Members(AskMembers)),
         sample("members", &members),
         sample("forward-many", &RaftRpcProtocol::ForwardMany(ForwardStream)),
-        sample("ask-founding", &RaftRpcProtocol::AskFounding(AskFounding)),
-        sample("agree-to-founding", &RaftRpcProtocol::AgreeToFounding(AgreeToFounding(founding))),
-        sample("vouch-to", &RaftRpcProtocol::VouchTo(VouchTo(Peer { node_id: NodeId(4), info: info(4) }))),
-        sample("tell-members", &RaftRpcProtocol::TellMembers(TellMembers(members))),
-        sample("tell-reached", &RaftRpcProtocol::TellReached(TellReached { boot: 7, reached })),
+        sample("ask-founding", &RaftRpcProtocol::AskBootstrap(AskBootstrap)),
+        sample("agree-to-founding", &RaftRpcProtocol::AgreeToBootstrap(AgreeToBootstrap(founding))),
+        sample("vouch-to", &RaftRpcProtocol::GossipTo(GossipTo(Peer { node_id: NodeId(4), info: info(4) }))),
+        sample("tell-members", &RaftRpcProtocol::ReportMembers(ReportMembers(members))),
+        sample(
+            "tell-reached",
+            &RaftRpcProtocol::ReportDurablePosition(ReportDurablePosition { boot: 7, reached }),
+        ),
         sample("reached", &reached),
-        sample("tell-observed", &RaftRpcProtocol::TellObserved(TellObserved(info(1).addresses[0]))),
+        sample(
+            "tell-observed",
+            &RaftRpcProtocol::ReportObservedAddress(ReportObservedAddress(info(1).addresses[0])),
+        ),
         sample("ask-vouchers", &RaftRpcProtocol::Vouchers(AskVouchers)),
         sample("vouchers", &vec![voucher]),
         sample("compare", &RaftRpcProtocol::Compare(Compare(question))),
@@ -218,7 +225,7 @@ fn messages_of_release_cd91eba_reach_raft_with_their_meaning() {
     assert_eq!(append_result(released("higher-vote")), Err(AppendError::HigherVote(candidate())));
     let granted = released::<Result<VoteReply, String>>("granted").unwrap();
     assert_eq!(VoteResponse::from(granted), VoteResponse::new(candidate(), Some(log_id(8)), true));
-    let RaftRpcProtocol::TransferLeader(HandOver(transfer)) = released("transfer") else {
+    let RaftRpcProtocol::TransferLeader(TransferLeadership(transfer)) = released("transfer") else {
         panic!("another request")
     };
     assert_eq!(

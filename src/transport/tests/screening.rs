@@ -25,11 +25,11 @@ async fn after_many_strangers_iroh_gets_only_known_keys() {
     endpoint.unknown_count.store(UNSCREENED_MAX_COUNT - 1, Ordering::Relaxed);
     let screened = [ALPN_RAFT, ALPN_JOIN, ALPN_CLIENT, ALPN_NAME, ALPN_VOUCHER].map(|alpn| (alpn, false));
     for (alpn, is_stored) in [(ALPN_RAFT, true)].into_iter().chain(screened) {
-        let stranger = Caller::start(Identity::of(2)).await;
-        let connection = stranger.connect_for(&node, alpn).await;
+        let unauthenticated = Caller::start(Identity::of(2)).await;
+        let connection = unauthenticated.connect_for(&node, alpn).await;
         assert_eq!(send_raw(&connection, &read_index()).await, b"");
         assert_eq!(closed(&connection).await.0 == u64::from(REFUSED), alpn == ALPN_RAFT);
-        assert_eq!(endpoint.iroh.remote_info(stranger.endpoint.id()).await.is_some(), is_stored);
+        assert_eq!(endpoint.iroh.remote_info(unauthenticated.endpoint.id()).await.is_some(), is_stored);
     }
     let member = Caller::known_to(&node).await;
     assert_ne!(send_raw(&member.enter(&node).await, &read_index()).await, b"");

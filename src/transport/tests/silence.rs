@@ -63,12 +63,12 @@ async fn half_a_message_of_a_member_is_given_up_and_nothing_beside_it_suffers() 
     let snapshots = caller.connect_for(&node, ALPN_SNAPSHOT).await;
     say(&snapshots, caller.hello_to(&node)).await.unwrap().unwrap();
     open.push(("the head of a snapshot", begin(&snapshots, &half(&header)).await));
-    let piece = begin(&snapshots, &[&header[..], &[200, 1, 2, 3]].concat()).await;
+    let chunk = begin(&snapshots, &[&header[..], &[200, 1, 2, 3]].concat()).await;
 
     assert_ne!(send_raw(&connection, &read_index()).await, b"", "others are served meanwhile");
     futures::future::join_all(open.into_iter().map(|(what, stream)| assert_given_up(what, stream))).await;
     // The head of this one was whole: it is answered, with the reason.
-    let (_send, mut recv) = piece;
+    let (_send, mut recv) = chunk;
     let answer = tokio::time::timeout(PATIENCE, recv.read_to_end(1024)).await.expect("it is given up");
     assert!(String::from_utf8_lossy(&answer.unwrap()).contains("stopped sending"));
     assert_ne!(send_raw(&connection, &read_index()).await, b"");
@@ -94,7 +94,7 @@ async fn strangers_that_begin_to_join_and_are_silent_keep_nobody_out_for_long() 
     let node = TestNode::start(1).await;
     let own = ClusterId::random();
     node.belongs_to(own);
-    let stranger = Caller::start(Identity::of(2)).await;
+    let unauthenticated = Caller::start(Identity::of(2)).await;
     let request = JoinRequest {
         cluster_id: own,
         secret: JoinSecret::random(),
@@ -107,13 +107,13 @@ async fn strangers_that_begin_to_join_and_are_silent_keep_nobody_out_for_long() 
 
     let mut silent = Vec::new();
     for _ in 0..JOIN_RUNNING_MAX_COUNT {
-        let connection = stranger.connect_for(&node, ALPN_JOIN).await;
+        let connection = unauthenticated.connect_for(&node, ALPN_JOIN).await;
         let half = send_half(&connection, &request[..request.len() - 1]).await;
         silent.push((connection, half));
     }
     let begun = Instant::now();
     let join = async || {
-        let connection = stranger.connect_for(&node, ALPN_JOIN).await;
+        let connection = unauthenticated.connect_for(&node, ALPN_JOIN).await;
         send_raw(&connection, &request).await
     };
     assert_eq!(join().await, b"", "all places are taken");
@@ -127,10 +127,10 @@ async fn strangers_that_begin_to_join_and_are_silent_keep_nobody_out_for_long() 
 }
 
 #[tokio::test]
-async fn a_stranger_can_leave_little_behind_before_it_is_given_up() {
+async fn an_unauthenticated_peer_can_leave_little_behind_before_it_is_given_up() {
     let node = TestNode::start(1).await;
-    let stranger = Caller::start(Identity::of(2)).await;
-    let connection = stranger.connect_for(&node, ALPN_JOIN).await;
+    let unauthenticated = Caller::start(Identity::of(2)).await;
+    let connection = unauthenticated.connect_for(&node, ALPN_JOIN).await;
     let mut open = Vec::new();
     let flood = async {
         loop {

@@ -43,8 +43,8 @@ async fn snapshot_of(node: &TestNode) -> (Snapshot, Bytes) {
     node.raft.trigger().snapshot().await.unwrap();
     node.wait("a snapshot", |metrics| metrics.snapshot.is_some()).await;
     let snapshot = node.raft.get_snapshot().await.unwrap().unwrap();
-    let pieces: Vec<Bytes> = snapshot.snapshot.clone().chunks().try_collect().await.unwrap();
-    (snapshot, pieces.concat().into())
+    let chunks: Vec<Bytes> = snapshot.snapshot.clone().chunks().try_collect().await.unwrap();
+    (snapshot, chunks.concat().into())
 }
 
 fn header(snapshot: &Snapshot) -> InstallSnapshot {
@@ -97,10 +97,10 @@ async fn follower_answers_heartbeats_while_it_installs_a_snapshot() {
     let opened = call(Callee::Connected(&connection), PATIENCE, |client| {
         client.bidi_streaming::<_, Bytes, _>(offer, 1, 1)
     });
-    let (pieces, mut answers) = opened.await.unwrap();
+    let (chunks, mut answers) = opened.await.unwrap();
     assert!(matches!(next(&mut answers).await, OfferAnswer::SendFrom(0)));
-    pieces.send(bytes).await.unwrap();
-    drop(pieces);
+    chunks.send(bytes).await.unwrap();
+    drop(chunks);
     node.wait("Raft has accepted the snapshot", |metrics| metrics.last_log_index.is_some()).await;
     assert_eq!(beat().await, Some(Ok(None)));
 
@@ -120,13 +120,13 @@ async fn transfer_continues_after_a_lost_connection_and_is_not_repeated_for_a_lo
         let opened = call(Callee::Connected(&connection), PATIENCE, |client| {
             client.bidi_streaming::<_, Bytes, _>(offer, 1, 1)
         });
-        let (pieces, answers) = opened.await.unwrap();
-        (connection, pieces, answers)
+        let (chunks, answers) = opened.await.unwrap();
+        (connection, chunks, answers)
     };
 
-    let (connection, pieces, mut answers) = offer().await;
+    let (connection, chunks, mut answers) = offer().await;
     assert!(matches!(next(&mut answers).await, OfferAnswer::SendFrom(0)));
-    pieces.send(bytes.slice(..1_100_000)).await.unwrap();
+    chunks.send(bytes.slice(..1_100_000)).await.unwrap();
     let arrived = async {
         while node.reader.receiving_snapshot().unwrap().received_bytes == 0 {
             tokio::task::yield_now().await;
@@ -135,15 +135,15 @@ async fn transfer_continues_after_a_lost_connection_and_is_not_repeated_for_a_lo
     tokio::time::timeout(PATIENCE, arrived).await.unwrap();
     connection.close(0_u32.into(), b"cut");
 
-    let (_connection, pieces, mut answers) = offer().await;
+    let (_connection, chunks, mut answers) = offer().await;
     let OfferAnswer::SendFrom(offset) = next(&mut answers).await else { panic!("it needs the rest") };
     assert!((1_000_000..=1_100_000).contains(&offset), "{offset}");
-    pieces.send(bytes.slice(usize::try_from(offset).unwrap()..)).await.unwrap();
-    drop(pieces);
+    chunks.send(bytes.slice(usize::try_from(offset).unwrap()..)).await.unwrap();
+    drop(chunks);
     assert!(matches!(next(&mut answers).await, OfferAnswer::Ended(Ok(_))));
     assert_installed(&node);
 
-    let (_connection, _pieces, mut answers) = offer().await;
+    let (_connection, _chunks, mut answers) = offer().await;
     assert!(matches!(next(&mut answers).await, OfferAnswer::Ended(Ok(_))));
 }
 
@@ -163,33 +163,33 @@ async fn growing_snapshot_is_verified_as_it_arrives_continues_after_a_cut_and_ne
     let max_bytes = 2 * snapshot.snapshot.len();
 
     println!("phase: the limit does not fit onto the disk");
-    let (_pieces, mut answers) = offer(u64::MAX).await;
+    let (_chunks, mut answers) = offer(u64::MAX).await;
     assert!(tokio::time::timeout(PATIENCE, answers.recv()).await.unwrap().unwrap().is_none());
 
     println!("phase: the transfer ends without its marker");
-    let (pieces, mut answers) = offer(max_bytes).await;
+    let (chunks, mut answers) = offer(max_bytes).await;
     assert!(matches!(next(&mut answers).await, OfferAnswer::SendFrom(0)));
-    pieces.send(bytes.slice(..500_000)).await.unwrap();
-    drop(pieces);
+    chunks.send(bytes.slice(..500_000)).await.unwrap();
+    drop(chunks);
     assert!(matches!(next(&mut answers).await, OfferAnswer::Ended(Err(_))));
 
     println!("phase: it continues, and a flipped bit is found before the end");
-    let (pieces, mut answers) = offer(max_bytes).await;
+    let (chunks, mut answers) = offer(max_bytes).await;
     let OfferAnswer::SendFrom(offset @ 400_000..500_000) = next(&mut answers).await else {
         panic!("it resumes")
     };
     let mut corrupt = bytes[usize::try_from(offset).unwrap()..3_000_000].to_vec();
     corrupt[1_000] ^= 1;
-    pieces.send(corrupt.into()).await.unwrap();
+    chunks.send(corrupt.into()).await.unwrap();
     assert!(
         matches!(next(&mut answers).await, OfferAnswer::Ended(Err(reason)) if reason.contains("corrupt"))
     );
 
     println!("phase: it is complete");
-    let (pieces, mut answers) = offer(max_bytes).await;
+    let (chunks, mut answers) = offer(max_bytes).await;
     let OfferAnswer::SendFrom(offset) = next(&mut answers).await else { panic!("it needs the snapshot") };
-    pieces.send(bytes.slice(usize::try_from(offset).unwrap()..)).await.unwrap();
-    pieces.send(Bytes::new()).await.unwrap();
+    chunks.send(bytes.slice(usize::try_from(offset).unwrap()..)).await.unwrap();
+    chunks.send(Bytes::new()).await.unwrap();
     assert!(matches!(next(&mut answers).await, OfferAnswer::Ended(Ok(_))));
     assert_installed(&node);
 }
@@ -203,9 +203,9 @@ async fn snapshot_of_a_leader_that_makes_no_offer_is_installed() {
     let opened = call(Callee::Connected(&connection), PATIENCE, |client| async move {
         client.client_streaming::<_, Bytes, _>(header(&snapshot), 1).await
     });
-    let (pieces, installed) = opened.await.unwrap();
-    pieces.send(bytes).await.unwrap();
-    drop(pieces);
+    let (chunks, installed) = opened.await.unwrap();
+    chunks.send(bytes).await.unwrap();
+    drop(chunks);
     tokio::time::timeout(PATIENCE, installed).await.unwrap().unwrap().unwrap();
     assert_installed(&node);
 }
@@ -223,8 +223,8 @@ async fn follower_that_drops_the_offer_gets_all_of_the_snapshot() {
             panic!("it offers again")
         };
         let mut received = Vec::new();
-        while let Some(piece) = rx.recv().await.unwrap() {
-            received.extend(piece);
+        while let Some(chunk) = rx.recv().await.unwrap() {
+            received.extend(chunk);
         }
         tx.send(Ok(vote())).await.unwrap();
         (received, connection.clone())
@@ -280,8 +280,8 @@ async fn snapshot_is_sent_before_it_is_complete_unless_the_follower_drops_that_o
             };
             tx.send(OfferAnswer::SendFrom(0)).await.unwrap();
             let mut received = Vec::new();
-            while let Some(piece) = rx.recv().await.unwrap() {
-                received.push(piece);
+            while let Some(chunk) = rx.recv().await.unwrap() {
+                received.push(chunk);
                 disk.release_syncs();
             }
             tx.send(OfferAnswer::Ended(Ok(vote()))).await.unwrap();

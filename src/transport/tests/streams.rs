@@ -79,14 +79,14 @@ async fn a_bad_stream_hurts_no_other_stream_of_its_connection() {
 
 #[tokio::test]
 async fn a_handler_that_panics_ends_its_stream_alone_and_is_counted() {
-    let (recorder, figures) = recorder();
+    let (recorder, metrics) = recorder();
     let _recording = metrics::set_default_local_recorder(&recorder);
     let node = TestNode::start(1).await;
     let caller = Caller::known_to(&node).await;
     let connection = caller.enter(&node).await;
     assert_eq!(send_raw(&connection, &request(fatal())).await, b"");
     assert_eq!(send_raw(&connection, &request(ForwardRequest::ReadIndex(None))).await, read_index());
-    assert_eq!(counted(&figures, "aspen_transport_panics_total"), 1);
+    assert_eq!(counted(&metrics, "aspen_transport_panics_total"), 1);
 }
 
 #[tokio::test]

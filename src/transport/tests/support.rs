@@ -461,7 +461,7 @@ pub(super) fn framed(message: &impl serde::Serialize) -> Vec<u8> {
     framed
 }
 
-/// A registry of figures for one test.
+/// A registry of metrics for one test.
 pub(super) fn recorder() -> (PrometheusRecorder, PrometheusHandle) {
     let recorder = PrometheusBuilder::new().build_recorder();
     let handle = recorder.handle();
@@ -469,8 +469,8 @@ pub(super) fn recorder() -> (PrometheusRecorder, PrometheusHandle) {
 }
 
 /// A counter without labels; 0 if it was never touched.
-pub(super) fn counted(figures: &PrometheusHandle, name: &str) -> u64 {
-    let text = figures.render();
+pub(super) fn counted(metrics: &PrometheusHandle, name: &str) -> u64 {
+    let text = metrics.render();
     let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     line.map_or(0, |value| value.parse().unwrap())
 }

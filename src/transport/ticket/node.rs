@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused_with_a_sentence() {
+    fn nonsense_is_refused_with_an_error_message() {
         for nonsense in ["", "hello", "aspennode", "aspennodeaaaa", "aspennode!!", "10.0.0.1:4601"] {
             let error = nonsense.parse::<NodeTicket>().unwrap_err().to_string();
             assert!(error.contains("is not a node ticket"), "{error}");

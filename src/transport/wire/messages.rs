@@ -172,7 +172,7 @@ pub(crate) enum RaftRpcProtocol {
     PreVote(CastPreVote),
     /// The leader transfers its leadership.
     #[rpc(tx = oneshot::Sender<Result<TransferReply, String>>)]
-    TransferLeader(HandOver),
+    TransferLeader(TransferLeadership),
     /// A request that only the leader can serve. Only members without a control actor send it.
     #[rpc(tx = oneshot::Sender<ForwardAnswer>)]
     Forward(Forwarded),
@@ -184,22 +184,22 @@ pub(crate) enum RaftRpcProtocol {
     ForwardMany(ForwardStream),
     /// Asks for the callee's state in a static bootstrap.
     #[rpc(tx = oneshot::Sender<FoundingView>)]
-    AskFounding(AskFounding),
+    AskBootstrap(AskBootstrap),
     /// Asks the callee to agree to a static bootstrap.
     #[rpc(tx = oneshot::Sender<Result<(), FoundingRefusal>>)]
-    AgreeToFounding(AgreeToFounding),
+    AgreeToBootstrap(AgreeToBootstrap),
     /// Asks the callee to send the membership to a new node. The answer is whether that succeeded.
     #[rpc(tx = oneshot::Sender<bool>)]
-    VouchTo(VouchTo),
+    GossipTo(GossipTo),
     /// Sends the membership to a new node.
     #[rpc(tx = oneshot::Sender<()>)]
-    TellMembers(TellMembers),
+    ReportMembers(ReportMembers),
     /// Reports the caller's durable position. The answer is the furthest position that the caller has reported.
     #[rpc(tx = oneshot::Sender<DurablePosition>)]
-    TellReached(TellReached),
+    ReportDurablePosition(ReportDurablePosition),
     /// The address under which the caller sees the callee.
     #[rpc(tx = oneshot::Sender<()>)]
-    TellObserved(TellObserved),
+    ReportObservedAddress(ReportObservedAddress),
     /// Asks for the callee's voucher for its membership, and for the vouchers that it keeps.
     #[rpc(tx = oneshot::Sender<Vec<Voucher>>)]
     Vouchers(AskVouchers),
@@ -233,7 +233,7 @@ pub(crate) struct CastPreVote(pub VoteRequest);
 
 /// The leader transfers its leadership.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct HandOver(pub TransferRequest);
+pub(crate) struct TransferLeadership(pub TransferRequest);
 
 /// A request that only the leader can serve.
 #[derive(Debug, Serialize, Deserialize)]
@@ -260,23 +260,23 @@ pub(crate) struct AskVouchers;
 
 /// Asks for a node's state in a static bootstrap.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct AskFounding;
+pub(crate) struct AskBootstrap;
 
 /// Asks a node to agree to a static bootstrap.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct AgreeToFounding(pub Founding);
+pub(crate) struct AgreeToBootstrap(pub Founding);
 
 /// Asks a member to send the membership to this new node.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct VouchTo(pub Peer);
+pub(crate) struct GossipTo(pub Peer);
 
 /// The cluster's membership, as it is sent to a new node.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct TellMembers(pub Members);
+pub(crate) struct ReportMembers(pub Members);
 
 /// A member's report of its durable position.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct TellReached {
+pub(crate) struct ReportDurablePosition {
     /// The boot number of the reporting process.
     pub boot: u64,
     /// Its last committed entry and its vote.
@@ -285,7 +285,7 @@ pub(crate) struct TellReached {
 
 /// The address under which the caller sees the callee.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct TellObserved(pub SocketAddr);
+pub(crate) struct ReportObservedAddress(pub SocketAddr);
 
 /// Snapshots.
 #[rpc_requests(message = SnapshotRpcMessage)]

@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_is_its_list_on_the_wire_and_may_not_be_longer_than_its_bound() {
+    fn a_message_is_its_list_on_the_wire_and_may_not_be_longer_than_its_limit() {
         let longest: Vec<(u64, u8)> = (0..FORWARD_BATCH_MAX_COUNT as u64).map(|n| (n, 7)).collect();
         let bytes = postcard::to_stdvec(&Numbered(longest.clone())).unwrap();
         assert_eq!(bytes, postcard::to_stdvec(&longest).unwrap());

@@ -58,7 +58,7 @@ impl State {
     pub(super) fn merged(&self, node_id: NodeId) -> Option<NodeInfo> {
         let resolved: Vec<SocketAddr> =
             self.resolved(&self.known.info(node_id)?.public_key).copied().collect();
-        let gossip = self.hearsay.get(&node_id).map(|info| info.addresses.as_slice());
+        let gossip = self.unverified.get(&node_id).map(|info| info.addresses.as_slice());
         self.joined(node_id, &[&resolved, gossip.unwrap_or_default()])
     }
 

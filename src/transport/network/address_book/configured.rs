@@ -11,14 +11,14 @@ impl AddressBook {
     pub fn apply_list(&self, list: PeerList, origin: Origin) -> AppliedPeers {
         let mut state = self.lock();
         let applied = state.known.apply_list(list, origin);
-        state.forget_what_strangers_said();
+        state.forget_addresses_of_unknown_nodes();
         for node_id in state.known.ids() {
             state.publish(node_id);
         }
         drop(state);
         for entry in &applied.ignored {
             // The entry is ignored, but its key may be known under another ID, and may well be at these addresses.
-            self.told_of(&entry.peer.info.public_key, entry.peer.info.addresses.iter().copied());
+            self.note_unverified(&entry.peer.info.public_key, entry.peer.info.addresses.iter().copied());
         }
         self.notify();
         applied
@@ -32,7 +32,7 @@ impl AddressBook {
     pub(crate) fn forget_conflicting(&self, peer: &Peer) -> Vec<PublicKey> {
         let mut state = self.lock();
         let keys = state.known.forget_conflicting(peer);
-        state.forget_what_strangers_said();
+        state.forget_addresses_of_unknown_nodes();
         keys
     }
 }

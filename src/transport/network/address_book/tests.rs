@@ -41,13 +41,13 @@ fn an_id_that_comes_back_with_another_key_is_not_looked_for_where_the_old_node_w
 }
 
 #[test]
-fn hearsay_is_tried_but_neither_kept_nor_believed_beyond_the_nodes_own_word() {
+fn unverified_addresses_are_tried_but_not_stored_and_yield_to_the_nodes_hello() {
     let book = book();
     book.declare(peer(2, 2, 1)).unwrap();
     book.heard_from(NodeId(2), peer(2, 2, 7).info);
-    book.told_of(&PublicKey([2; 32]), peer(2, 2, 8).info.addresses);
+    book.note_unverified(&PublicKey([2; 32]), peer(2, 2, 8).info.addresses);
     assert_eq!(ports(&book), [8, 7, 1]);
-    book.told_of(&PublicKey([3; 32]), peer(3, 3, 9).info.addresses);
+    book.note_unverified(&PublicKey([3; 32]), peer(3, 3, 9).info.addresses);
     assert_eq!(book.admitted(&PublicKey([3; 32])), None, "hearsay lets nobody in");
     let kept: Vec<_> = book.to_keep().into_iter().flat_map(|peer| peer.info.addresses).collect();
     assert_eq!(kept.iter().map(SocketAddr::port).collect::<Vec<_>>(), [7, 1]);
@@ -88,7 +88,7 @@ fn the_address_that_works_is_kept_and_no_source_displaces_another_from_a_dial() 
     book.set_members(members(1, [peer(2, 2, 1)]));
     book.reached_at(key, peer(2, 2, 7).info.addresses[0]);
     book.heard_from(NodeId(2), NodeInfo { addresses: many(1_000).collect(), ..peer(2, 2, 1).info });
-    book.told_of(&key, many(2_000));
+    book.note_unverified(&key, many(2_000));
     assert_eq!(ports(&book)[..4], [7, 2_000, 1_000, 1]);
     let kept = book.to_keep().remove(0).info.addresses;
     assert_eq!((kept[0].port(), kept.len()), (7, PEER_ADDRESSES_MAX_COUNT));

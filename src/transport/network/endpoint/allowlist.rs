@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use aspen_access::AccessList;
-use aspen_access::log_throttle::STRANGER_LOG_INTERVAL_MS;
+use aspen_access::log_throttle::UNAUTHENTICATED_LOG_INTERVAL_MS;
 use aspen_model::PublicKey;
 use aspen_store::metadata::Metadata;
 use iroh::endpoint::{AfterHandshakeOutcome, Connection, EndpointHooks, Side, VarInt};
@@ -17,16 +17,16 @@ use crate::ticket::node::public_key;
 use crate::wire::messages::REFUSED;
 use crate::wire::protocols::{Callers, Protocol};
 
-/// Strangers whose attempts are remembered, so that not every attempt is logged. An operator would not read
+/// The most rejected keys that are remembered, so that not every attempt is logged. An operator would not read
 /// about more of them.
-const STRANGERS_REMEMBERED_MAX_COUNT: usize = 64;
+const REJECTED_KEYS_MAX_COUNT: usize = 64;
 
 /// Time after which a refused key is logged, if it is still unknown. A node that joins calls the members, and is called by
 /// them, before all of them have heard of it.
 const JOINING_GRACE_MS: u64 = 5_000;
 
-/// What it is told.
-pub(crate) const STRANGER: &str = "the key is neither a member's nor a declared peer's";
+/// The reason that is sent to a caller whose key is unknown.
+pub(crate) const UNKNOWN_KEY_REASON: &str = "the key is neither a member's nor a declared peer's";
 
 /// The keys that may connect, and for what.
 #[derive(Clone, Debug)]
@@ -62,31 +62,31 @@ impl AllowedKeys {
     }
 }
 
-/// Which strangers' attempts are worth a line. Clones share it.
+/// Decides which attempts of rejected keys are logged. Clones share their state.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct StrangerLog(Arc<Mutex<HashMap<PublicKey, Instant>>>);
+pub(crate) struct RejectionLog(Arc<Mutex<HashMap<PublicKey, Instant>>>);
 
-/// Whether a stranger has called before.
+/// Whether a rejected key has called before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Call {
     First,
     Again,
 }
 
-impl StrangerLog {
-    /// Whether this stranger's attempt is worth a line: each one is, but only once in a while.
-    pub(crate) fn is_worth_a_line(&self, key: PublicKey) -> bool {
-        self.line_for(key).is_some()
+impl RejectionLog {
+    /// Whether to log this attempt. Each key is logged at most once in `UNAUTHENTICATED_LOG_INTERVAL_MS`.
+    pub(crate) fn should_log(&self, key: PublicKey) -> bool {
+        self.note_attempt(key).is_some()
     }
 
-    /// The same, and whether it is the first one.
-    fn line_for(&self, key: PublicKey) -> Option<Call> {
-        let interval = Duration::from_millis(STRANGER_LOG_INTERVAL_MS);
+    /// Records an attempt. If it is to be logged, returns whether it is the key's first one.
+    fn note_attempt(&self, key: PublicKey) -> Option<Call> {
+        let interval = Duration::from_millis(UNAUTHENTICATED_LOG_INTERVAL_MS);
         let mut logged = self.0.lock().expect("no code panics while it holds this lock");
-        if logged.len() >= STRANGERS_REMEMBERED_MAX_COUNT {
+        if logged.len() >= REJECTED_KEYS_MAX_COUNT {
             logged.retain(|_, at| at.elapsed() < interval);
         }
-        let is_full = logged.len() >= STRANGERS_REMEMBERED_MAX_COUNT;
+        let is_full = logged.len() >= REJECTED_KEYS_MAX_COUNT;
         if is_full || logged.get(&key).is_some_and(|at| at.elapsed() < interval) {
             return None;
         }
@@ -94,33 +94,33 @@ impl StrangerLog {
         Some(if before.is_some() { Call::Again } else { Call::First })
     }
 
-    /// This one is a stranger for a moment only: what it attempts is not worth a line for a while.
+    /// Suppresses the log lines about this key for one interval, because the key will be admitted soon.
     pub(crate) fn expect_call_of(&self, key: PublicKey) {
-        self.line_for(key);
+        self.note_attempt(key);
     }
 }
 
-/// Lets known keys in and turns all others away.
+/// Admits known keys and rejects all others.
 #[derive(Debug)]
 pub(crate) struct HandshakeCheck {
     allowed_keys: AllowedKeys,
-    log: StrangerLog,
+    log: RejectionLog,
     unknown_count: Arc<AtomicU64>,
     metadata: Metadata,
 }
 
 impl HandshakeCheck {
-    /// Lets in the allowed keys.
+    /// Returns a check that admits the allowed keys.
     pub(crate) fn new(
         allowed_keys: AllowedKeys,
-        log: StrangerLog,
+        log: RejectionLog,
         unknown_count: Arc<AtomicU64>,
         metadata: Metadata,
     ) -> Self {
         Self { allowed_keys, log, unknown_count, metadata }
     }
 
-    /// What it may mean that a stranger calls a node which is alone in its cluster. A new node calls once, and waits
+    /// Explains why an unknown key may call a node that is alone in its cluster. A new node calls once, and waits
     /// until it is added. The members of a cluster that this node has forgotten do not stop calling.
     fn what_it_may_mean(&self, call: Call) -> String {
         let to_add = "a new node becomes a member with `aspen member add-learner TICKET`, or by itself with a join ticket (`aspen ticket new`)";
@@ -136,8 +136,9 @@ impl HandshakeCheck {
 
 impl EndpointHooks for HandshakeCheck {
     async fn after_handshake(&self, connection: &Connection) -> AfterHandshakeOutcome {
-        // Whom this node calls itself is checked by key already.
-        // A node without an ID turns callers away by itself, because a member that is refused here suspects its own removal.
+        // If this node is the caller, the handshake has already checked the callee's key.
+        // A node without an ID rejects callers by itself, because a member that is refused here
+        // suspects its own removal.
         if connection.side() == Side::Client || !self.metadata.is_named() {
             return AfterHandshakeOutcome::Accept;
         }
@@ -152,13 +153,13 @@ impl EndpointHooks for HandshakeCheck {
             return AfterHandshakeOutcome::Accept;
         }
         if self.allowed_keys.book.admitted(&key).is_some() {
-            // A declared peer calls again once this node's log tells that it is a member.
+            // A declared peer calls again once this node's log shows that it is a member.
             return refuse(reason(connection.alpn()));
         }
         self.allowed_keys.book.have_members_asked();
         metrics::counter!("aspen_transport_rejected_total").increment(1);
         let reason = reason(connection.alpn());
-        if let Some(call) = self.log.line_for(key) {
+        if let Some(call) = self.log.note_attempt(key) {
             if self.allowed_keys.book.is_listed(&key) {
                 tracing::debug!(%key, "rejected a connection from a declared machine that is not a member");
             } else if self.allowed_keys.book.is_alone_and_never_knew(&key) {
@@ -187,5 +188,9 @@ fn refuse(reason: &'static str) -> AfterHandshakeOutcome {
 }
 
 fn reason(alpn: &[u8]) -> &'static str {
-    if Protocol::accepted(alpn).callers == Callers::Members { "the key is not a member's" } else { STRANGER }
+    if Protocol::accepted(alpn).callers == Callers::Members {
+        "the key is not a member's"
+    } else {
+        UNKNOWN_KEY_REASON
+    }
 }

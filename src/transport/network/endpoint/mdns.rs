@@ -71,7 +71,7 @@ async fn listen(lookup: &MdnsAddressLookup, book: &AddressBook) {
     while let Some(event) = events.next().await {
         if let DiscoveryEvent::Discovered { endpoint_info, .. } = event {
             let key = public_key(&endpoint_info.endpoint_id);
-            book.told_of(&key, endpoint_info.ip_addrs().copied());
+            book.note_unverified(&key, endpoint_info.ip_addrs().copied());
         }
     }
 }

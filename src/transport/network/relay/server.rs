@@ -61,14 +61,14 @@ impl RelayServer {
     pub fn run(self, stop: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let Self { endpoint, reader, listener } = self;
-            let figures = endpoint.relay_metrics.clone().unwrap_or_default();
+            let metrics = endpoint.relay_metrics.clone().unwrap_or_default();
             let access = Arc::new(RelayAccess { endpoint, reader, clients: Mutex::default() });
             let keys = KeyCache::new(RELAY_CLIENTS_MAX_COUNT);
             let service =
-                RelayService::new(handlers(), HeaderMap::new(), None, keys, access.clone(), figures.clone());
+                RelayService::new(handlers(), HeaderMap::new(), None, keys, access.clone(), metrics.clone());
             tokio::select! {
                 () = stop.cancelled() => {}
-                () = relay_listener::accept(listener, &service, &figures) => {}
+                () = relay_listener::accept(listener, &service, &metrics) => {}
                 () = access.keep_watch(&service) => {}
             }
             let limit = Duration::from_millis(RELAY_HANDSHAKE_TIMEOUT_MS);
@@ -105,7 +105,7 @@ impl AccessControl for RelayAccess {
                 return Access::Allow;
             }
             metrics::counter!("aspen_relay_rejected_total").increment(1);
-            if self.endpoint.stranger_log.is_worth_a_line(key) {
+            if self.endpoint.rejection_log.should_log(key) {
                 tracing::warn!(%key, "the relay rejected an admitted peer: it has reached its limit of {RELAY_CLIENTS_MAX_COUNT} connections");
             }
             return Access::Deny { reason: Some(FULL.to_owned()) };
@@ -113,7 +113,7 @@ impl AccessControl for RelayAccess {
         // The caller may have joined the cluster in a log entry that this node has not received yet.
         self.endpoint.book().have_members_asked();
         metrics::counter!("aspen_relay_rejected_total").increment(1);
-        if self.endpoint.stranger_log.is_worth_a_line(key) {
+        if self.endpoint.rejection_log.should_log(key) {
             tracing::warn!(%key, "the relay rejected a connection: the key is neither a member's, a declared peer's nor a client's, and shows no valid join ticket");
         }
         Access::Deny { reason: Some(NOT_ADMITTED.to_owned()) }

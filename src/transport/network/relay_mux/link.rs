@@ -97,7 +97,7 @@ impl LinkTask {
     async fn run(mut self, builder: ClientBuilder) {
         let url = self.url.clone();
         let (mut lost_at, mut has_warned, mut pause_ms) = (Instant::now(), false, RETRY_MIN_MS);
-        let mut has_told_refusal = false;
+        let mut has_logged_refusal = false;
         loop {
             let limit = Duration::from_millis(RESPONSE_TIMEOUT_MS);
             let connected = timeout(limit, Box::pin(builder.connect())).await;
@@ -105,7 +105,7 @@ impl LinkTask {
                 .store(matches!(&connected, Ok(Err(error)) if is_refusal(error)), Ordering::Relaxed);
             let reason = match connected {
                 Ok(Ok(client)) => {
-                    has_told_refusal = false;
+                    has_logged_refusal = false;
                     if std::mem::take(&mut has_warned) {
                         tracing::info!("the relay {url} can be reached again");
                     }
@@ -122,11 +122,11 @@ impl LinkTask {
                 Err(_) => format!("no connection within {RESPONSE_TIMEOUT_MS} ms"),
             };
             tracing::debug!("no connection to the relay {url}: {reason}");
-            let is_new_refusal = self.is_refused.load(Ordering::Relaxed) && !has_told_refusal;
+            let is_new_refusal = self.is_refused.load(Ordering::Relaxed) && !has_logged_refusal;
             if (!has_warned || is_new_refusal) && lost_at.elapsed() >= Duration::from_millis(WARN_AFTER_MS) {
                 has_warned = true;
                 if is_new_refusal {
-                    has_told_refusal = true;
+                    has_logged_refusal = true;
                     tracing::warn!(
                         "the relay {url} does not admit this machine's key. Check with `aspen member list` on that relay's node whether it was removed or is not a member yet"
                     );

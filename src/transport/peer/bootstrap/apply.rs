@@ -117,7 +117,7 @@ async fn answer(
     let call = ApplyCall { application, own_secret, ticket, position };
     let mut answer = answers::application(services, metadata, caller, cluster_id, call).await;
     if let Answer::Decided(Decision::Admitted { .. }, members) = &mut answer {
-        endpoint.stranger_log.expect_call_of(key);
+        endpoint.rejection_log.expect_call_of(key);
         *members = endpoint.some_members(PEER_ADDRESSES_MAX_COUNT);
         members.retain(|member| member.info.public_key != key);
     }

@@ -146,7 +146,7 @@ impl JoinServer {
                 }
                 // The new node may call before this node knows it as a member. It will try again, so that
                 // rejection is not logged.
-                self.endpoint.stranger_log.expect_call_of(key);
+                self.endpoint.rejection_log.expect_call_of(key);
             }
             Err(error) => {
                 tracing::warn!(%key, "refused a join request: {error}");

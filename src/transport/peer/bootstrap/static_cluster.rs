@@ -15,7 +15,7 @@ use crate::peer::connection::call::{Callee, call};
 use crate::peer::connection::dialer::Dialer;
 use crate::peer::connection::links::ConnectionClass;
 use crate::ticket::node::public_key;
-use crate::wire::messages::{AgreeToFounding, AskFounding, RaftRpcProtocol};
+use crate::wire::messages::{AgreeToBootstrap, AskBootstrap, RaftRpcProtocol};
 
 /// Both sides of the static bootstrap.
 #[derive(Clone)]
@@ -42,7 +42,7 @@ impl StaticBootstrap {
     /// Why there is no answer.
     pub fn ask_founding(&self, node_id: NodeId) -> BoxFuture<'_, Result<FoundingView, String>> {
         Box::pin(async move {
-            self.to_founder(node_id, |client| async move { client.rpc(AskFounding).await }).await
+            self.to_founder(node_id, |client| async move { client.rpc(AskBootstrap).await }).await
         })
     }
 
@@ -56,7 +56,7 @@ impl StaticBootstrap {
         founding: &'a Founding,
     ) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(async move {
-            let request = AgreeToFounding(founding.clone());
+            let request = AgreeToBootstrap(founding.clone());
             let answer = self.to_founder(node_id, |client| async move { client.rpc(request).await }).await?;
             answer.map_err(|refusal| refusal.to_string())
         })
@@ -84,7 +84,7 @@ impl StaticBootstrap {
     }
 
     /// Decides whether to agree to the bootstrap that the first initial member proposes.
-    pub(crate) async fn agree_to_founding(
+    pub(crate) async fn agree_to_bootstrap(
         &self,
         connection: &Connection,
         raft: &RaftHandle,

@@ -81,7 +81,7 @@ async fn accept(endpoint: &NodeEndpoint, names: &watch::Receiver<Option<Arc<Name
                 _ => is_proven,
             };
         if is_unwanted {
-            limit.note_stranger(source, Instant::now());
+            limit.note_unauthenticated(source, Instant::now());
         }
     };
     let mut connections = FuturesUnordered::new();

@@ -58,11 +58,11 @@ impl ControlConnection {
         protocol: ControlProtocol,
     ) -> BoxFuture<'_, Result<Self, String>> {
         Box::pin(async move {
-            let lane = match protocol {
+            let class = match protocol {
                 ControlProtocol::Actors => ConnectionClass::Actor,
                 ControlProtocol::Legacy => ConnectionClass::Agent,
             };
-            let connection = dialer.connection(peer, lane).await.map_err(|error| error.to_string())?;
+            let connection = dialer.connection(peer, class).await.map_err(|error| error.to_string())?;
             Ok(ControlConnection { peer, protocol, connection })
         })
     }

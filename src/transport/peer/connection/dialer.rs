@@ -6,7 +6,7 @@
 //! - A slow dial closes no connection that works, because more handshakes would slow both nodes further.
 //! - A connection is used for requests only after its hello was accepted.
 //! - A dial tries all addresses of a node at once, and new ones as soon as they are known, at most
-//!   `DIAL_PLACES_MAX_COUNT` times.
+//!   `DIAL_ATTEMPTS_MAX_COUNT` times.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -28,7 +28,7 @@ use super::peer_metrics;
 use crate::WIRE_CONNECT_TIMEOUT_MS;
 use crate::network::address_book::AddressBook;
 use crate::network::endpoint::NodeEndpoint;
-use crate::network::endpoint::allowlist::STRANGER;
+use crate::network::endpoint::allowlist::UNKNOWN_KEY_REASON;
 use crate::network::endpoint::observed::observe;
 use crate::network::endpoint::quic::quic_to_peer;
 use crate::peer::legacy;
@@ -41,7 +41,7 @@ const DIAL_SLOW_MS: u64 = 500;
 
 /// The most attempts in one dial, which starts again whenever it learns new addresses. Without a limit, new addresses
 /// could keep a dial from ending.
-const DIAL_PLACES_MAX_COUNT: usize = 4;
+const DIAL_ATTEMPTS_MAX_COUNT: usize = 4;
 
 /// Time to set up a connection with a node that is slow but responds. A machine that is short of CPU time needs seconds.
 pub(crate) const SLOW_CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
@@ -122,13 +122,13 @@ impl Dialer {
     pub(crate) async fn connection(
         &self,
         target: NodeId,
-        lane: ConnectionClass,
+        class: ConnectionClass,
     ) -> Result<Connection, LinkError> {
-        let slot = self.links.slot(target, lane).lock_owned().await;
+        let slot = self.links.slot(target, class).lock_owned().await;
         if let Some(open) = slot.as_ref().filter(|open| open.close_reason().is_none()) {
             return Ok(open.clone());
         }
-        self.dial_into(slot, target, lane).await
+        self.dial_into(slot, target, class).await
     }
 
     /// Returns the callee for a call over the control connection to a node.
@@ -140,7 +140,7 @@ impl Dialer {
     /// meanwhile.
     pub(crate) async fn say_hello(&self, peer: &Peer) -> Result<(), LinkError> {
         let slot = self.links.slot(peer.node_id, ConnectionClass::Control).lock_owned().await;
-        if self.links.is_told(peer.info.public_key, &self.endpoint.own_peer().info) {
+        if self.links.is_announced(peer.info.public_key, &self.endpoint.own_peer().info) {
             return Ok(());
         }
         self.dial_into(slot, peer.node_id, ConnectionClass::Control).await.map(drop)
@@ -150,17 +150,17 @@ impl Dialer {
         &self,
         mut slot: OwnedMutexGuard<Option<Connection>>,
         target: NodeId,
-        lane: ConnectionClass,
+        class: ConnectionClass,
     ) -> Result<Connection, LinkError> {
         self.links.begin_dial(target)?;
         // The dial runs in its own task, so that it still serves the next caller if this one times out.
         let dialer = self.clone();
         let dialed = tokio::spawn(async move {
-            let dialed = dialer.dial_within_bound(target, lane).await;
+            let dialed = dialer.dial_with_timeout(target, class).await;
             Traffic::Dial.count(dialed.is_ok());
             // A dial that this node's own stop cuts short says nothing about the other node.
             let is_closing = dialer.endpoint.iroh.closed().now_or_never().is_some();
-            if lane.is_vital() && !is_closing {
+            if class.is_vital() && !is_closing {
                 if dialed.is_err() && dialer.book().members().contains(&target) {
                     peer_metrics::send_failures(target).increment(1);
                 }
@@ -182,31 +182,31 @@ impl Dialer {
     fn follows_a_removal(&self, target: NodeId, error: &LinkError) -> bool {
         self.endpoint.book.lookup(target).is_none()
             || matches!(error, LinkError::Renumbered | LinkError::Excluded(_))
-            || matches!(error, LinkError::TurnedAway { .. }) && self.links.rejected_by().len() > 1
+            || matches!(error, LinkError::Rejected { .. }) && self.links.rejected_by().len() > 1
     }
 
-    pub(super) async fn dial_within_bound(
+    pub(super) async fn dial_with_timeout(
         &self,
         target: NodeId,
-        lane: ConnectionClass,
+        class: ConnectionClass,
     ) -> Result<Connection, LinkError> {
         let key = self.key_of(target);
         let before = key.map(|key| self.links.connections_of(key)).unwrap_or_default();
         let dialed = async {
-            match self.dial(target, lane).await {
+            match self.dial(target, class).await {
                 Err(LinkError::Restarted) => {
                     // The peer has closed these connections, but sent its notice to this node's old address.
                     close(&before, DIAL_AGAIN, b"this node has changed its address");
                     // Both sides have to see the old connections closed first.
                     tokio::time::sleep(RECONNECT_PAUSE).await;
-                    self.dial(target, lane).await
+                    self.dial(target, class).await
                 }
                 dialed => dialed,
             }
         };
         let dialed = tokio::time::timeout(SLOW_CONNECT_TIMEOUT, dialed).await;
         let dialed = dialed.unwrap_or(Err(LinkError::ConnectTimeout(SLOW_CONNECT_TIMEOUT)));
-        if lane.is_vital() && dialed.as_ref().is_err_and(LinkError::is_lost) {
+        if class.is_vital() && dialed.as_ref().is_err_and(LinkError::is_lost) {
             let may_have_moved = matches!(dialed, Err(LinkError::OtherKey(_)))
                 || key.is_some_and(|key| may_be_stale(&self.links, key))
                 || self.links.lost_for(target).is_some_and(|lost| lost >= SLOW_CONNECT_TIMEOUT);
@@ -237,7 +237,7 @@ impl Dialer {
         }
     }
 
-    pub(crate) async fn dial(&self, target: NodeId, lane: ConnectionClass) -> Result<Connection, LinkError> {
+    pub(crate) async fn dial(&self, target: NodeId, class: ConnectionClass) -> Result<Connection, LinkError> {
         let guard = self.hellos.guard.wait().await;
         if guard.is_replaced() {
             return Err(LinkError::Connect(STOPPED.to_owned()));
@@ -250,12 +250,12 @@ impl Dialer {
             let key = self.key_of(target).filter(|key| !may_be_stale(&self.links, *key));
             key.map(|key| self.links.connections_of(key)).unwrap_or_default()
         };
-        let connection = self.while_responsive(others, Box::pin(self.connect(target, lane))).await??;
-        let told = self.exchange_hellos(&connection, target).await?;
+        let connection = self.while_responsive(others, Box::pin(self.connect(target, class))).await??;
+        let announced = self.exchange_hellos(&connection, target).await?;
         if !self.keep(&connection) {
             return Err(LinkError::Unknown);
         }
-        self.links.note_told(public_key(&connection.remote_id()), told);
+        self.links.note_announced(public_key(&connection.remote_id()), announced);
         Ok(connection)
     }
 
@@ -285,7 +285,7 @@ impl Dialer {
                     Some(ConnectionError::ApplicationClosed(close))
                         if close.error_code == VarInt::from_u32(REFUSED) =>
                     {
-                        self.refused(target, reason, *close.reason == *STRANGER.as_bytes())
+                        self.refused(target, reason, *close.reason == *UNKNOWN_KEY_REASON.as_bytes())
                     }
                     _ => LinkError::Connect(reason),
                 });
@@ -331,7 +331,7 @@ impl Dialer {
             Refusal::NotYou { .. } => {
                 // The peer may have been down while this machine got a new ID. Recording the rejection makes this node
                 // show its vouchers, which prove the new ID.
-                self.links.note_shut_out(target);
+                self.links.note_rejected_by(target);
                 self.refused(target, reason, false)
             }
             _ => self.refused(target, reason, false),
@@ -362,14 +362,14 @@ impl Dialer {
     fn refused(&self, target: NodeId, reason: String, is_estranged: bool) -> LinkError {
         let is_member = self.endpoint.book.members().contains(&target);
         if is_member && is_estranged {
-            return LinkError::TurnedAway { target, reason };
+            return LinkError::Rejected { target, reason };
         }
         LinkError::Refused(reason)
     }
 
     /// Connects to a node at all of its known addresses, and starts again if new addresses are learned meanwhile.
-    async fn connect(&self, target: NodeId, lane: ConnectionClass) -> Result<Connection, LinkError> {
-        let mut places = 0;
+    async fn connect(&self, target: NodeId, class: ConnectionClass) -> Result<Connection, LinkError> {
+        let mut attempts = 0;
         let mut path_given_up = false;
         loop {
             let Some(peer) = self.endpoint.book.to_dial(target) else {
@@ -383,14 +383,14 @@ impl Dialer {
             }
             // All addresses are passed, because iroh asks its lookup only about nodes that it does not know at all.
             let addr = self.endpoint.addr_of(&peer.info).ok_or(LinkError::Unknown)?;
-            places += 1;
+            attempts += 1;
             let connections = || self.links.connections_of(key);
             let has_chosen_path = !path_given_up && !connections().is_empty();
             tokio::select! {
-                connected = messages::connect_with(&self.endpoint.iroh, addr, lane.alpn(), self.options_for(target)) => {
+                connected = messages::connect_with(&self.endpoint.iroh, addr, class.alpn(), self.options_for(target)) => {
                     return connected.map_err(|error| LinkError::of(target, &error));
                 }
-                () = self.found_elsewhere(&peer), if places < DIAL_PLACES_MAX_COUNT => {}
+                () = self.found_elsewhere(&peer), if attempts < DIAL_ATTEMPTS_MAX_COUNT => {}
                 // This timeout is long enough for a keep-alive to arrive over a working path.
                 () = dead_from_the_start(self.endpoint.timeouts.keep_alive * 3 / 2, connections), if has_chosen_path => {
                     path_given_up = true;
@@ -452,7 +452,7 @@ impl Dialer {
         }
         let is_admitted = self.endpoint.allowed_keys.admits(&key, connection.alpn());
         if let Some(peer) = self.endpoint.book.admitted(&key) {
-            self.links.note_let_in(peer);
+            self.links.note_admitted_by(peer);
             peer_metrics::sample(peer, connection);
         }
         if let Some((addr, _)) = observe(connection) {
@@ -467,7 +467,7 @@ impl Dialer {
     /// Closes the connections of nodes that are no longer admitted.
     pub fn cut_off(&self, keys: &[PublicKey]) {
         for key in keys {
-            self.links.shut_out(*key);
+            self.links.disconnect_removed(*key);
         }
     }
 

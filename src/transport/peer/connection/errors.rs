@@ -11,11 +11,11 @@ use std::time::{Duration, Instant};
 use aspen_model::NodeId;
 use iroh::endpoint::{ConnectError, ConnectingError, ConnectionError, TransportErrorCode};
 
-use crate::network::endpoint::allowlist::STRANGER;
+use crate::network::endpoint::allowlist::UNKNOWN_KEY_REASON;
 
 /// Time for which a member must have refused this node before that is logged. A member that was down learns within a
 /// second which nodes have joined meanwhile.
-const TURNED_AWAY_SAID_AFTER_MS: u64 = 5_000;
+const REJECTION_LOGGED_AFTER_MS: u64 = 5_000;
 
 /// Time for which a refusal of a node as unfit stays valid. The refusing node is dialed again before that, unless it is
 /// no longer a peer.
@@ -35,7 +35,7 @@ pub(crate) enum LinkError {
     ConnectTimeout(Duration),
     #[error(
         "no connection: a node with another key answers at its address. If that is the same machine, it {}",
-        began_anew(.0)
+        lost_directory_advice(.0)
     )]
     OtherKey(NodeId),
     #[error("it refused the connection: {0}")]
@@ -43,9 +43,9 @@ pub(crate) enum LinkError {
     /// A member does not know this node.
     #[error(
         "it rejected this node: {reason}. If the other members do the same, this node was removed from the cluster. If node {target} has been away since before this node joined and this lasts, restart it with `--peer` and the ticket in this node's file `endpoint`. Otherwise, if only node {target} does, either `aspen-node recover` was run there, and this node can join it with an empty data directory, or node {target} {}",
-        began_anew(.target)
+        lost_directory_advice(.target)
     )]
-    TurnedAway { target: NodeId, reason: String },
+    Rejected { target: NodeId, reason: String },
     /// One of the two nodes must not take part: its data directory was lost or rolled back, or its binary is too old.
     #[error("{reason}")]
     Unfit { node_id: NodeId, reason: String },
@@ -61,7 +61,7 @@ pub(crate) enum LinkError {
     Renumbered,
 }
 
-fn began_anew(node_id: &NodeId) -> String {
+fn lost_directory_advice(node_id: &NodeId) -> String {
     format!(
         "has lost its data directory. With a list or a valid ticket it joins again by itself. Without one it may have bootstrapped a cluster of its own: stop it and restore the directory, or remove it (`aspen member remove {node_id}`), move its directory aside, and join it again (`aspen ticket new`, then `aspen-node --join TICKET`)"
     )
@@ -69,11 +69,11 @@ fn began_anew(node_id: &NodeId) -> String {
 
 /// The kinds of failure that are logged separately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Way {
+enum FailureKind {
     NotFound,
     OtherKey,
     Refused,
-    TurnedAway,
+    Rejected,
 }
 
 impl LinkError {
@@ -103,28 +103,28 @@ impl LinkError {
 
     /// Whether the node was reached, and one of the two sides refused the connection.
     pub(crate) fn is_refusal(&self) -> bool {
-        matches!(self, Self::Refused(_) | Self::TurnedAway { .. } | Self::Unfit { .. } | Self::Legacy(_))
+        matches!(self, Self::Refused(_) | Self::Rejected { .. } | Self::Unfit { .. } | Self::Legacy(_))
     }
 
     /// Whether the node does not know this one, which is normal for a moment after a join.
     fn is_unrecognized(&self) -> bool {
         match self {
-            Self::Refused(reason) => reason.contains(STRANGER),
-            other => matches!(other, Self::TurnedAway { .. }),
+            Self::Refused(reason) => reason.contains(UNKNOWN_KEY_REASON),
+            other => matches!(other, Self::Rejected { .. }),
         }
     }
 
-    fn way(&self) -> Way {
+    fn kind(&self) -> FailureKind {
         match self {
             Self::Unknown
             | Self::Connect(_)
             | Self::ConnectTimeout(_)
             | Self::Restarted
             | Self::Excluded(_)
-            | Self::Renumbered => Way::NotFound,
-            Self::OtherKey(_) => Way::OtherKey,
-            Self::Refused(_) | Self::Unfit { .. } | Self::Legacy(_) => Way::Refused,
-            Self::TurnedAway { .. } => Way::TurnedAway,
+            | Self::Renumbered => FailureKind::NotFound,
+            Self::OtherKey(_) => FailureKind::OtherKey,
+            Self::Refused(_) | Self::Unfit { .. } | Self::Legacy(_) => FailureKind::Refused,
+            Self::Rejected { .. } => FailureKind::Rejected,
         }
     }
 }
@@ -136,7 +136,7 @@ struct Failure {
     last: LinkError,
     last_at: Instant,
     /// The kinds of failure that were already logged.
-    said: BTreeSet<Way>,
+    logged: BTreeSet<FailureKind>,
 }
 
 /// Why the last dial to each node failed. A successful dial removes the node's entry.
@@ -149,47 +149,47 @@ impl Failures {
         let mut failures = self.lock();
         let before = failures.remove(&target);
         let Some(error) = failure else {
-            if before.is_some_and(|before| !before.said.is_empty()) {
+            if before.is_some_and(|before| !before.logged.is_empty()) {
                 tracing::info!(peer = %target, "node {target} can be reached again");
             }
             return;
         };
-        let way = error.way();
-        let (mut since, mut said) = (Instant::now(), BTreeSet::new());
+        let kind = error.kind();
+        let (mut since, mut logged) = (Instant::now(), BTreeSet::new());
         if let Some(before) = before {
             if before.last.is_lost() == error.is_lost() {
                 since = before.since;
             }
-            said = before.said;
-            if way == Way::Refused && before.last != *error {
+            logged = before.logged;
+            if kind == FailureKind::Refused && before.last != *error {
                 // Log the refusal again, because it has a new reason or follows a failure of another kind.
-                said.remove(&way);
+                logged.remove(&kind);
             }
         }
-        let patience = Duration::from_millis(TURNED_AWAY_SAID_AFTER_MS);
-        let is_due = !error.is_unrecognized() || since.elapsed() >= patience;
-        if is_due && said.insert(way) {
-            match way {
-                Way::NotFound | Way::OtherKey => {
+        let delay = Duration::from_millis(REJECTION_LOGGED_AFTER_MS);
+        let is_due = !error.is_unrecognized() || since.elapsed() >= delay;
+        if is_due && logged.insert(kind) {
+            match kind {
+                FailureKind::NotFound | FailureKind::OtherKey => {
                     tracing::warn!(peer = %target, "node {target} cannot be reached: {error}");
                 }
-                Way::Refused | Way::TurnedAway => {
+                FailureKind::Refused | FailureKind::Rejected => {
                     tracing::warn!(peer = %target, "node {target} and this node cannot connect: {error}");
                 }
             }
         }
-        failures.insert(target, Failure { since, last: error.clone(), last_at: Instant::now(), said });
+        failures.insert(target, Failure { since, last: error.clone(), last_at: Instant::now(), logged });
     }
 
     /// Notes a failure that has a known cause, so that it is not logged.
     pub(crate) fn note_expected(&self, target: NodeId, error: &LinkError) {
         let mut failures = self.lock();
-        let said = BTreeSet::new();
+        let logged = BTreeSet::new();
         let failure = failures.entry(target).or_insert_with(|| Failure {
             since: Instant::now(),
             last: error.clone(),
             last_at: Instant::now(),
-            said,
+            logged,
         });
         failure.last = error.clone();
     }
@@ -249,8 +249,8 @@ mod tests {
         LinkError::ConnectTimeout(Duration::from_secs(3))
     }
 
-    fn turned_away() -> LinkError {
-        LinkError::TurnedAway { target: PEER, reason: "a stranger".to_owned() }
+    fn rejected() -> LinkError {
+        LinkError::Rejected { target: PEER, reason: "a stranger".to_owned() }
     }
 
     /// Has it failed for so long.
@@ -261,7 +261,7 @@ mod tests {
     #[test]
     fn node_is_lost_for_as_long_as_it_is_not_found_and_not_while_it_refuses() {
         let failures = Failures::default();
-        failures.note(PEER, Some(&turned_away()));
+        failures.note(PEER, Some(&rejected()));
         make_older(&failures, 20);
         assert_eq!(failures.lost_for(PEER), None);
         let before = Instant::now();
@@ -277,7 +277,7 @@ mod tests {
     #[test]
     fn refusal_is_forgotten_once_the_node_comes_itself_and_silence_is_not() {
         let failures = Failures::default();
-        failures.note(PEER, Some(&turned_away()));
+        failures.note(PEER, Some(&rejected()));
         failures.note_met(PEER);
         assert_eq!(failures.of(PEER), None);
         failures.note(PEER, Some(&lost()));
@@ -303,26 +303,26 @@ mod tests {
     #[test]
     fn refusal_of_a_node_that_is_no_member_yet_is_logged_only_if_it_lasts() {
         let failures = Failures::default();
-        let refused = LinkError::Refused(format!("closed by peer: {STRANGER} (code 403)"));
+        let refused = LinkError::Refused(format!("closed by peer: {UNKNOWN_KEY_REASON} (code 403)"));
         failures.note(PEER, Some(&refused));
-        assert!(failures.lock()[&PEER].said.is_empty());
-        make_older(&failures, TURNED_AWAY_SAID_AFTER_MS);
+        assert!(failures.lock()[&PEER].logged.is_empty());
+        make_older(&failures, REJECTION_LOGGED_AFTER_MS);
         failures.note(PEER, Some(&refused));
-        assert!(failures.lock()[&PEER].said.contains(&Way::Refused));
+        assert!(failures.lock()[&PEER].logged.contains(&FailureKind::Refused));
     }
 
     #[test]
-    fn each_way_is_said_once_and_being_turned_away_only_if_it_lasts() {
+    fn each_kind_of_failure_is_logged_once_and_a_rejection_only_if_it_lasts() {
         let failures = Failures::default();
-        let said = || failures.lock()[&PEER].said.iter().copied().collect::<Vec<_>>();
-        failures.note(PEER, Some(&turned_away()));
-        assert_eq!(said(), []);
-        make_older(&failures, TURNED_AWAY_SAID_AFTER_MS);
-        failures.note(PEER, Some(&turned_away()));
-        assert_eq!(said(), [Way::TurnedAway]);
+        let logged = || failures.lock()[&PEER].logged.iter().copied().collect::<Vec<_>>();
+        failures.note(PEER, Some(&rejected()));
+        assert_eq!(logged(), []);
+        make_older(&failures, REJECTION_LOGGED_AFTER_MS);
+        failures.note(PEER, Some(&rejected()));
+        assert_eq!(logged(), [FailureKind::Rejected]);
         failures.note(PEER, Some(&lost()));
         failures.note(PEER, Some(&LinkError::Connect("no route".to_owned())));
         failures.note(PEER, Some(&LinkError::OtherKey(PEER)));
-        assert_eq!(said(), [Way::NotFound, Way::OtherKey, Way::TurnedAway]);
+        assert_eq!(logged(), [FailureKind::NotFound, FailureKind::OtherKey, FailureKind::Rejected]);
     }
 }

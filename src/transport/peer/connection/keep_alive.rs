@@ -99,8 +99,9 @@ struct Watched {
 
 /// The next state of each open connection to one peer.
 fn check(before: &[Watched], samples: &[Sample]) -> Vec<Watched> {
-    let place = |sample: &Sample| (sample.id, sample.path);
-    let has_changed = before.iter().map(|watched| place(&watched.heard)).ne(samples.iter().map(place));
+    let id_and_path = |sample: &Sample| (sample.id, sample.path);
+    let has_changed =
+        before.iter().map(|watched| id_and_path(&watched.heard)).ne(samples.iter().map(id_and_path));
     let unheard = |sample: &Sample| {
         before
             .iter()

@@ -36,7 +36,7 @@ pub fn move_off_relay(dialer: Dialer) -> BoxFuture<'static, ()> {
                     tracing::debug!(peer = %node_id, "a connection to node {node_id} was left on the relay");
                     // If this dial is not answered and the node may have moved, it closes the connections.
                     // The next check repeats one that fails otherwise.
-                    dialer.dial_within_bound(node_id, ConnectionClass::Control).await.ok();
+                    dialer.dial_with_timeout(node_id, ConnectionClass::Control).await.ok();
                 }
             }
         }

@@ -11,7 +11,7 @@ use iroh::{RelayUrl, TransportAddr};
 use tokio::sync::Mutex as AsyncMutex;
 
 use super::errors::{Failures, LinkError};
-use crate::network::endpoint::allowlist::STRANGER;
+use crate::network::endpoint::allowlist::UNKNOWN_KEY_REASON;
 use crate::ticket::node::public_key;
 use crate::wire::messages::{ALPN_ACTOR, ALPN_AGENT, ALPN_RAFT, ALPN_SNAPSHOT, DIAL_AGAIN, REFUSED};
 
@@ -20,7 +20,7 @@ pub(super) const REMOVED: &[u8] = b"removed from the cluster";
 
 /// Pause between two dials of a node that keeps refusing this one. More frequent dials would use up that node's rate
 /// limit for unknown callers, and this node could not apply for a new ID.
-const REFUSAL_STANDS_FOR: Duration = Duration::from_secs(2);
+const REFUSED_DIAL_PAUSE: Duration = Duration::from_secs(2);
 
 /// The purpose of a connection. Each class has its own connection, so that its traffic never waits behind that of
 /// another class.
@@ -73,15 +73,15 @@ pub(crate) struct Links {
     /// The boot number in each node's last hello, which identifies its process.
     boots: Mutex<HashMap<PublicKey, u64>>,
     /// The addresses of this node that each peer last received from it.
-    told: Mutex<HashMap<PublicKey, NodeInfo>>,
+    announced: Mutex<HashMap<PublicKey, NodeInfo>>,
     /// The nodes that were found to run release 0.1.1. They need no second probe, because a node cannot downgrade from
     /// 0.1.1 to 0.1.0.
     pub(super) compatible: Mutex<BTreeSet<PublicKey>>,
 }
 
 impl Links {
-    pub(super) fn slot(&self, target: NodeId, lane: ConnectionClass) -> Slot {
-        lock(&self.slots).entry((target, lane)).or_default().clone()
+    pub(super) fn slot(&self, target: NodeId, class: ConnectionClass) -> Slot {
+        lock(&self.slots).entry((target, class)).or_default().clone()
     }
 
     /// Notes a connection, of either direction, whose hello was accepted.
@@ -98,12 +98,12 @@ impl Links {
     pub(crate) fn note_end(&self, peer: NodeId, reason: Option<ConnectionError>) {
         let Some(ConnectionError::ApplicationClosed(close)) = reason else { return };
         let is_refusal = close.error_code == VarInt::from_u32(REFUSED);
-        if is_refusal && (*close.reason == *REMOVED || *close.reason == *STRANGER.as_bytes()) {
-            self.note_shut_out(peer);
+        if is_refusal && (*close.reason == *REMOVED || *close.reason == *UNKNOWN_KEY_REASON.as_bytes()) {
+            self.note_rejected_by(peer);
         }
     }
 
-    pub(super) fn note_shut_out(&self, peer: NodeId) {
+    pub(super) fn note_rejected_by(&self, peer: NodeId) {
         lock(&self.rejected_by).entry(peer).or_insert_with(|| (Instant::now(), Instant::now()));
     }
 
@@ -112,17 +112,17 @@ impl Links {
     pub(super) fn begin_dial(&self, peer: NodeId) -> Result<(), LinkError> {
         let mut is_early = false;
         if let Some((since, dialed_at)) = lock(&self.rejected_by).get_mut(&peer) {
-            is_early = since.elapsed() >= REFUSAL_STANDS_FOR && dialed_at.elapsed() < REFUSAL_STANDS_FOR;
+            is_early = since.elapsed() >= REFUSED_DIAL_PAUSE && dialed_at.elapsed() < REFUSED_DIAL_PAUSE;
             *dialed_at = if is_early { *dialed_at } else { Instant::now() };
         }
         match self.failures.last(peer) {
-            Some((error @ LinkError::Unfit { .. }, at)) if at.elapsed() < REFUSAL_STANDS_FOR => Err(error),
+            Some((error @ LinkError::Unfit { .. }, at)) if at.elapsed() < REFUSED_DIAL_PAUSE => Err(error),
             Some((error, _)) if is_early => Err(error),
             _ => Ok(()),
         }
     }
 
-    pub(crate) fn note_let_in(&self, peer: NodeId) {
+    pub(crate) fn note_admitted_by(&self, peer: NodeId) {
         lock(&self.rejected_by).remove(&peer);
         self.failures.note_met(peer);
     }
@@ -146,13 +146,13 @@ impl Links {
     }
 
     /// Records that the owner of a key has received these addresses of this node.
-    pub(crate) fn note_told(&self, key: PublicKey, own: NodeInfo) {
-        lock(&self.told).insert(key, own);
+    pub(crate) fn note_announced(&self, key: PublicKey, own: NodeInfo) {
+        lock(&self.announced).insert(key, own);
     }
 
     /// Whether the owner of a key has received `own`, the current addresses of this node.
-    pub(crate) fn is_told(&self, key: PublicKey, own: &NodeInfo) -> bool {
-        lock(&self.told).get(&key) == Some(own)
+    pub(crate) fn is_announced(&self, key: PublicKey, own: &NodeInfo) -> bool {
+        lock(&self.announced).get(&key) == Some(own)
     }
 
     /// The nodes that may have open connections.
@@ -187,11 +187,11 @@ impl Links {
     }
 
     /// Closes all connections of a node that was removed.
-    pub(crate) fn shut_out(&self, key: PublicKey) {
+    pub(crate) fn disconnect_removed(&self, key: PublicKey) {
         close(&self.connections_of(key), REFUSED, REMOVED);
         lock(&self.open).remove(&key);
         // If the node is admitted again, it must be sent this node's addresses again.
-        lock(&self.told).remove(&key);
+        lock(&self.announced).remove(&key);
         lock(&self.timed_out).remove(&key);
         self.drop_closed();
     }

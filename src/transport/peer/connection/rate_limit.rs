@@ -14,9 +14,9 @@
 //!   caller must first validate its address. No state is kept for a caller that does not.
 //! - Another `WIRE_HANDSHAKES_OF_KNOWN_MAX_COUNT` slots are reserved for the addresses of known nodes. They
 //!   are used once all other slots are taken.
-//! - After an initial burst, one source gets one unauthenticated handshake in `STRANGER_SOURCE_INTERVAL_MS`,
-//!   and all sources together get one in `STRANGER_INTERVAL_MS`.
-//! - At most `STRANGER_SOURCES_MAX_COUNT` sources of unauthenticated callers are remembered, and as many of
+//! - After an initial burst, one source gets one unauthenticated handshake in `UNAUTHENTICATED_SOURCE_INTERVAL_MS`,
+//!   and all sources together get one in `UNAUTHENTICATED_INTERVAL_MS`.
+//! - At most `REMEMBERED_SOURCES_MAX_COUNT` sources of unauthenticated callers are remembered, and as many of
 //!   admitted callers.
 
 use std::collections::{HashMap, HashSet};
@@ -40,11 +40,11 @@ const WIRE_HANDSHAKES_OF_KNOWN_MAX_COUNT: usize = 64;
 
 /// The burst of unauthenticated callers that one source may send before it is throttled. A misconfigured node
 /// or client, which tries every few seconds, never reaches this number.
-pub(crate) const STRANGERS_OF_SOURCE_MAX_COUNT: u64 = 50;
+pub(crate) const UNAUTHENTICATED_OF_SOURCE_MAX_COUNT: u64 = 50;
 
 /// Time after which a throttled source gets one more handshake. Five rejected handshakes a second cost less
 /// than 1 % of a core.
-const STRANGER_SOURCE_INTERVAL_MS: u64 = 200;
+const UNAUTHENTICATED_SOURCE_INTERVAL_MS: u64 = 200;
 
 /// The burst of unauthenticated callers from all sources together before they are throttled. A handshake
 /// takes about a millisecond of CPU time, so this many cost a fifth of a second.
@@ -52,15 +52,15 @@ pub const STRANGERS_MAX_COUNT: u64 = 200;
 
 /// Time after which all throttled sources together get one more handshake. Twenty rejected handshakes a
 /// second cost a few percent of a core.
-const STRANGER_INTERVAL_MS: u64 = 50;
+const UNAUTHENTICATED_INTERVAL_MS: u64 = 50;
 
 /// The most sources of unauthenticated callers that are remembered. The same limit applies to the sources of
 /// admitted callers.
-const STRANGER_SOURCES_MAX_COUNT: usize = 1_024;
+const REMEMBERED_SOURCES_MAX_COUNT: usize = 1_024;
 
 const _: () = assert!(WIRE_HANDSHAKES_OF_SOURCE_MAX_COUNT * 2 <= WIRE_HANDSHAKES_MAX_COUNT);
-const _: () = assert!(STRANGER_INTERVAL_MS < STRANGER_SOURCE_INTERVAL_MS);
-const _: () = assert!(STRANGERS_OF_SOURCE_MAX_COUNT < STRANGERS_MAX_COUNT);
+const _: () = assert!(UNAUTHENTICATED_INTERVAL_MS < UNAUTHENTICATED_SOURCE_INTERVAL_MS);
+const _: () = assert!(UNAUTHENTICATED_OF_SOURCE_MAX_COUNT < STRANGERS_MAX_COUNT);
 
 /// Where a connection comes from.
 pub(crate) fn source_of(addr: &IncomingAddr) -> Source {
@@ -89,16 +89,16 @@ pub(crate) struct RateLimit {
     handshakes: ConnectionLimit,
     /// The slots that are reserved for the addresses of known nodes.
     of_known: ConnectionLimit,
-    strangers: Mutex<Strangers>,
+    budgets: Mutex<Budgets>,
 }
 
 #[derive(Debug)]
-struct Strangers {
+struct Budgets {
     all: Debt,
     sources: HashMap<Source, Debt>,
     /// The sources from which a caller was admitted. The budget for all sources does not apply to them.
-    welcome: HashSet<Source>,
-    line: LogThrottle,
+    admitted: HashSet<Source>,
+    log_throttle: LogThrottle,
 }
 
 /// The used part of a budget, as the time at which the budget is full again. Each rejected caller moves that
@@ -118,18 +118,18 @@ impl Debt {
 
 impl RateLimit {
     pub(crate) fn new() -> Self {
-        let strangers = Strangers {
+        let budgets = Budgets {
             all: Debt(Instant::now()),
             sources: HashMap::new(),
-            welcome: HashSet::new(),
-            line: LogThrottle::default(),
+            admitted: HashSet::new(),
+            log_throttle: LogThrottle::default(),
         };
         let of_known = WIRE_HANDSHAKES_OF_KNOWN_MAX_COUNT;
         Self {
             handshakes: ConnectionLimit::new(WIRE_HANDSHAKES_MAX_COUNT, WIRE_HANDSHAKES_OF_SOURCE_MAX_COUNT),
             // All members may be behind one address.
             of_known: ConnectionLimit::new(of_known, of_known),
-            strangers: Mutex::new(strangers),
+            budgets: Mutex::new(budgets),
         }
     }
 
@@ -149,52 +149,52 @@ impl RateLimit {
         if !is_proven && self.handshakes.are_half_taken(source) {
             return Entry::Unproven;
         }
-        let place = self.handshakes.take(source).or_else(|| {
+        let slot = self.handshakes.take(source).or_else(|| {
             // A caller that gets here has validated its address, so a spoofed address cannot take a reserved
             // slot.
             if is_known() { self.of_known.take(source) } else { None }
         });
-        place.map_or(Entry::Full, Entry::Granted)
+        slot.map_or(Entry::Full, Entry::Granted)
     }
 
     fn has_enough_of(&self, source: Source, now: Instant) -> bool {
-        let strangers = self.lock();
-        let of_source = strangers.sources.get(&source).is_some_and(|debt| {
-            debt.is_above(now, STRANGERS_OF_SOURCE_MAX_COUNT, STRANGER_SOURCE_INTERVAL_MS)
+        let budgets = self.lock();
+        let of_source = budgets.sources.get(&source).is_some_and(|debt| {
+            debt.is_above(now, UNAUTHENTICATED_OF_SOURCE_MAX_COUNT, UNAUTHENTICATED_SOURCE_INTERVAL_MS)
         });
-        let of_all = strangers.all.is_above(now, STRANGERS_MAX_COUNT, STRANGER_INTERVAL_MS);
-        of_source || of_all && !strangers.welcome.contains(&source)
+        let of_all = budgets.all.is_above(now, STRANGERS_MAX_COUNT, UNAUTHENTICATED_INTERVAL_MS);
+        of_source || of_all && !budgets.admitted.contains(&source)
     }
 
     /// Charges a rejected caller to the budget of its source, and to that of all sources.
-    pub(crate) fn note_stranger(&self, source: Source, now: Instant) {
-        let mut strangers = self.lock();
-        strangers.all.add(now, STRANGER_INTERVAL_MS);
-        if strangers.sources.len() >= STRANGER_SOURCES_MAX_COUNT {
-            strangers.sources.retain(|_, debt| debt.0 > now);
+    pub(crate) fn note_unauthenticated(&self, source: Source, now: Instant) {
+        let mut budgets = self.lock();
+        budgets.all.add(now, UNAUTHENTICATED_INTERVAL_MS);
+        if budgets.sources.len() >= REMEMBERED_SOURCES_MAX_COUNT {
+            budgets.sources.retain(|_, debt| debt.0 > now);
         }
         // If the table is still full, a new source is charged only to the budget of all sources.
-        if strangers.sources.len() < STRANGER_SOURCES_MAX_COUNT || strangers.sources.contains_key(&source) {
-            let debt = strangers.sources.entry(source).or_insert(Debt(now));
-            debt.add(now, STRANGER_SOURCE_INTERVAL_MS);
+        if budgets.sources.len() < REMEMBERED_SOURCES_MAX_COUNT || budgets.sources.contains_key(&source) {
+            let debt = budgets.sources.entry(source).or_insert(Debt(now));
+            debt.add(now, UNAUTHENTICATED_SOURCE_INTERVAL_MS);
         }
     }
 
     /// Records that a caller from this source was admitted.
     pub(crate) fn note_admitted(&self, source: Source) {
-        let mut strangers = self.lock();
-        if strangers.welcome.len() < STRANGER_SOURCES_MAX_COUNT {
-            strangers.welcome.insert(source);
+        let mut budgets = self.lock();
+        if budgets.admitted.len() < REMEMBERED_SOURCES_MAX_COUNT {
+            budgets.admitted.insert(source);
         }
     }
 
     /// Counts a refusal. If a log line is due, it returns the number of refusals since the last line.
     pub(crate) fn note_refusal(&self, now: Instant) -> Option<u64> {
-        self.lock().line.note(now)
+        self.lock().log_throttle.note(now)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Strangers> {
-        self.strangers.lock().expect("no code panics while it holds this lock")
+    fn lock(&self) -> MutexGuard<'_, Budgets> {
+        self.budgets.lock().expect("no code panics while it holds this lock")
     }
 }
 
@@ -202,11 +202,11 @@ impl RateLimit {
 mod tests {
     use std::net::IpAddr;
 
-    use aspen_access::log_throttle::STRANGER_LOG_INTERVAL_MS;
+    use aspen_access::log_throttle::UNAUTHENTICATED_LOG_INTERVAL_MS;
 
     use super::*;
 
-    const OF_SOURCE: u64 = STRANGERS_OF_SOURCE_MAX_COUNT;
+    const OF_SOURCE: u64 = UNAUTHENTICATED_OF_SOURCE_MAX_COUNT;
     const ALL: u64 = STRANGERS_MAX_COUNT;
 
     fn source(number: u32) -> Source {
@@ -218,36 +218,40 @@ mod tests {
     }
 
     #[test]
-    fn a_source_of_strangers_is_refused_until_its_time_is_served_and_others_are_not() {
+    fn a_source_that_used_up_its_budget_is_refused_for_a_time_and_others_are_not() {
         let (gate, now) = (RateLimit::new(), Instant::now());
         for _ in 0..OF_SOURCE {
             assert!(is_granted(&gate, source(1), now));
-            gate.note_stranger(source(1), now);
+            gate.note_unauthenticated(source(1), now);
         }
         assert!(matches!(gate.knock(source(1), true, now, || false), Entry::Refused));
         assert!(matches!(gate.knock(source(1), true, now, || true), Entry::Granted(_)), "a known node there");
         assert!(is_granted(&gate, source(2), now));
         assert!(is_granted(&gate, Source::Relay, now));
 
-        let later = now + Duration::from_millis(STRANGER_SOURCE_INTERVAL_MS);
+        let later = now + Duration::from_millis(UNAUTHENTICATED_SOURCE_INTERVAL_MS);
         assert!(is_granted(&gate, source(1), later), "one more has its turn");
-        gate.note_stranger(source(1), later);
+        gate.note_unauthenticated(source(1), later);
         assert!(!is_granted(&gate, source(1), later));
     }
 
     #[test]
-    fn strangers_from_everywhere_are_refused_but_not_where_somebody_was_let_in() {
+    fn the_budget_of_all_sources_does_not_apply_to_a_source_with_an_admitted_caller() {
         let (gate, now) = (RateLimit::new(), Instant::now());
         gate.note_admitted(source(0));
         for number in 1..=u32::try_from(ALL).unwrap() {
             assert!(is_granted(&gate, source(number), now));
-            gate.note_stranger(source(number), now);
+            gate.note_unauthenticated(source(number), now);
         }
         assert!(!is_granted(&gate, source(1_000_000), now));
         assert!(is_granted(&gate, source(0), now));
-        assert!(is_granted(&gate, source(1_000_000), now + Duration::from_millis(STRANGER_INTERVAL_MS)));
+        assert!(is_granted(
+            &gate,
+            source(1_000_000),
+            now + Duration::from_millis(UNAUTHENTICATED_INTERVAL_MS)
+        ));
         let sources = gate.lock().sources.len();
-        assert!(sources <= STRANGER_SOURCES_MAX_COUNT, "{sources}");
+        assert!(sources <= REMEMBERED_SOURCES_MAX_COUNT, "{sources}");
     }
 
     /// All handshakes that are granted to callers from these sources, one after the other.
@@ -259,7 +263,7 @@ mod tests {
     ) -> Vec<Place> {
         let granted = sources.map_while(|number| {
             match gate.knock(source(number), is_proven, Instant::now(), || is_known) {
-                Entry::Granted(place) => Some(place),
+                Entry::Granted(slot) => Some(slot),
                 _ => None,
             }
         });
@@ -267,16 +271,16 @@ mod tests {
     }
 
     #[test]
-    fn callers_show_where_they_are_once_many_handshakes_are_under_way() {
+    fn callers_validate_their_address_once_many_handshakes_are_in_progress() {
         let (gate, now) = (RateLimit::new(), Instant::now());
         let knock = |is_proven| gate.knock(source(0), is_proven, now, || false);
-        let mut under_way = fill(&gate, 1.., false, false);
-        assert_eq!(under_way.len(), WIRE_HANDSHAKES_MAX_COUNT / 2);
+        let mut in_progress = fill(&gate, 1.., false, false);
+        assert_eq!(in_progress.len(), WIRE_HANDSHAKES_MAX_COUNT / 2);
         assert!(matches!(knock(false), Entry::Unproven));
-        under_way.extend(fill(&gate, 1.., true, false));
-        assert_eq!(under_way.len(), WIRE_HANDSHAKES_MAX_COUNT);
+        in_progress.extend(fill(&gate, 1.., true, false));
+        assert_eq!(in_progress.len(), WIRE_HANDSHAKES_MAX_COUNT);
         assert!(matches!(knock(true), Entry::Full));
-        drop(under_way);
+        drop(in_progress);
         assert!(matches!(knock(false), Entry::Granted(_)));
     }
 
@@ -284,20 +288,20 @@ mod tests {
     fn one_source_takes_its_part_of_the_handshakes_and_the_latter_half_of_it_proven() {
         let gate = RateLimit::new();
         let of_one = || std::iter::repeat(1);
-        let mut under_way = fill(&gate, of_one(), false, false);
-        assert_eq!(under_way.len(), WIRE_HANDSHAKES_OF_SOURCE_MAX_COUNT / 2);
-        under_way.extend(fill(&gate, of_one(), true, false));
-        assert_eq!(under_way.len(), WIRE_HANDSHAKES_OF_SOURCE_MAX_COUNT);
+        let mut in_progress = fill(&gate, of_one(), false, false);
+        assert_eq!(in_progress.len(), WIRE_HANDSHAKES_OF_SOURCE_MAX_COUNT / 2);
+        in_progress.extend(fill(&gate, of_one(), true, false));
+        assert_eq!(in_progress.len(), WIRE_HANDSHAKES_OF_SOURCE_MAX_COUNT);
         assert!(matches!(gate.knock(source(1), true, Instant::now(), || false), Entry::Full));
         assert!(is_granted(&gate, source(2), Instant::now()));
         assert!(matches!(gate.knock(source(1), true, Instant::now(), || true), Entry::Granted(_)));
     }
 
     #[test]
-    fn known_nodes_have_their_handshakes_when_strangers_have_all_others() {
+    fn known_nodes_get_handshakes_when_unauthenticated_callers_hold_all_others() {
         let (gate, now) = (RateLimit::new(), Instant::now());
-        let strangers = fill(&gate, 1.., true, false);
-        assert_eq!(strangers.len(), WIRE_HANDSHAKES_MAX_COUNT);
+        let unauthenticated = fill(&gate, 1.., true, false);
+        assert_eq!(unauthenticated.len(), WIRE_HANDSHAKES_MAX_COUNT);
         assert!(matches!(gate.knock(source(0), false, now, || true), Entry::Unproven), "anybody may say so");
         let known = fill(&gate, std::iter::repeat(0), true, true);
         assert_eq!(known.len(), WIRE_HANDSHAKES_OF_KNOWN_MAX_COUNT);
@@ -308,13 +312,13 @@ mod tests {
     }
 
     #[test]
-    fn refusals_are_worth_a_line_once_in_a_while_which_counts_them() {
+    fn refusals_are_logged_once_in_an_interval_with_their_count() {
         let (gate, now) = (RateLimit::new(), Instant::now());
         assert_eq!(gate.note_refusal(now), Some(1));
         for _ in 0..9 {
             assert_eq!(gate.note_refusal(now), None);
         }
-        let later = now + Duration::from_millis(STRANGER_LOG_INTERVAL_MS);
+        let later = now + Duration::from_millis(UNAUTHENTICATED_LOG_INTERVAL_MS);
         assert_eq!(gate.note_refusal(later), Some(10));
     }
 

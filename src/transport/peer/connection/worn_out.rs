@@ -49,7 +49,7 @@ impl Draining {
             let slot = dialer.links.slot(peer, class);
             let is_here = slot.lock().await.as_ref().is_some_and(|used| used.stable_id() == old.stable_id());
             if is_here {
-                let new = dialer.dial_within_bound(peer, class).await?;
+                let new = dialer.dial_with_timeout(peer, class).await?;
                 *slot.lock().await = Some(new);
                 dialer.links.replacements.fetch_add(1, Ordering::AcqRel);
                 if class == ConnectionClass::Data {

@@ -54,19 +54,19 @@ impl Announcer {
         Box::pin(async move {
             let mut changes = self.dialer.endpoint.book.changes();
             let mut ticks = aspen_raft::ticks::every(Duration::from_millis(LOST_CHECK_INTERVAL_MS));
-            let mut told: BTreeMap<NodeId, AbortOnDropHandle<()>> = BTreeMap::new();
+            let mut announcers: BTreeMap<NodeId, AbortOnDropHandle<()>> = BTreeMap::new();
             let (mut trouble, mut unseen) = (None, LogThrottle::default());
             let mut pause = Duration::ZERO;
             loop {
                 let known: Vec<NodeId> =
                     self.dialer.endpoint.book.all().into_iter().map(|peer| peer.node_id).collect();
-                told.retain(|node_id, _| known.contains(node_id));
+                announcers.retain(|node_id, _| known.contains(node_id));
                 for node_id in known {
-                    told.entry(node_id).or_insert_with(|| {
+                    announcers.entry(node_id).or_insert_with(|| {
                         let announcer = self.clone();
                         AbortOnDropHandle::new(tokio::spawn(async move {
                             tokio::time::sleep(pause).await;
-                            announcer.keep_told(node_id).await;
+                            announcer.keep_announcing(node_id).await;
                         }))
                     });
                 }
@@ -83,7 +83,7 @@ impl Announcer {
                         }
                         let now = self.what_keeps_it_from_all_others();
                         match &now {
-                            Some(sentence) if trouble.is_none() => tracing::warn!("{sentence}"),
+                            Some(message) if trouble.is_none() => tracing::warn!("{message}"),
                             None if trouble.is_some() => tracing::info!("other nodes can be reached again"),
                             _ => {}
                         }
@@ -94,13 +94,13 @@ impl Announcer {
         })
     }
 
-    async fn keep_told(&self, node_id: NodeId) {
+    async fn keep_announcing(&self, node_id: NodeId) {
         let mut moves = self.dialer.endpoint.own_moves();
         let mut changes = self.dialer.endpoint.book.changes();
         loop {
             let Some(peer) = self.dialer.endpoint.book.lookup(node_id) else { return };
             let own = self.dialer.endpoint.own_peer().info;
-            if self.dialer.links.is_told(peer.info.public_key, &own) {
+            if self.dialer.links.is_announced(peer.info.public_key, &own) {
                 moves.next().await;
                 continue;
             }
@@ -143,7 +143,7 @@ impl Announcer {
     fn lost(&self) -> Option<String> {
         let members = self.dialer.endpoint.book.members();
         let mut shortest = None;
-        let mut places = Vec::new();
+        let mut locations = Vec::new();
         for node_id in members {
             let Peer { info, .. } = self.dialer.endpoint.book.lookup(node_id)?;
             if !self.dialer.connections_of(info.public_key).is_empty() {
@@ -151,12 +151,12 @@ impl Announcer {
             }
             let lost = self.dialer.links.lost_for(node_id)?;
             shortest = Some(shortest.map_or(lost, |shortest: Duration| shortest.min(lost)));
-            places.push(format!("node {node_id} at {}", addresses(&info)));
+            locations.push(format!("node {node_id} at {}", addresses(&info)));
         }
         let lost_for = human(shortest.filter(|time| time.as_millis() >= u128::from(LOST_AFTER_MS))?);
         Some(format!(
             "no other member has been reachable for {lost_for} at its last known address: {}. Start them, or check the network. If they have all moved, see docs/operating/network.md",
-            places.join("; ")
+            locations.join("; ")
         ))
     }
 }
@@ -203,9 +203,9 @@ mod tests {
     fn only_an_address_that_the_machine_does_not_have_is_lost() {
         // For documentation: no machine has it.
         let addr: SocketAddr = "192.0.2.1:4601".parse().unwrap();
-        let sentence = left_by(addr, UdpSocket::bind(addr).map(drop)).unwrap().unwrap();
-        assert!(sentence.contains("no longer has the address 192.0.2.1"), "{sentence}");
-        assert!(sentence.contains("0.0.0.0:4601"), "{sentence}");
+        let message = left_by(addr, UdpSocket::bind(addr).map(drop)).unwrap().unwrap();
+        assert!(message.contains("no longer has the address 192.0.2.1"), "{message}");
+        assert!(message.contains("0.0.0.0:4601"), "{message}");
         assert_eq!(left_by(addr, Ok(())).unwrap(), None);
         for error in [rustix::io::Errno::MFILE, rustix::io::Errno::ACCESS, rustix::io::Errno::NOBUFS] {
             assert_eq!(left_by(addr, Err(error.into())).unwrap_err().kind(), io::Error::from(error).kind());

@@ -32,7 +32,7 @@ use iroh::endpoint::{Connection, VarInt};
 use crate::peer::connection::call::{Callee, call};
 use crate::peer::connection::dialer::Dialer;
 use crate::ticket::node::{endpoint_addr, public_key};
-use crate::wire::messages::{ALPN_RAFT, AskMembers, TellMembers, VouchTo, connect};
+use crate::wire::messages::{ALPN_RAFT, AskMembers, GossipTo, ReportMembers, connect};
 
 /// Asks other nodes for the cluster's membership, and answers their queries.
 #[derive(Clone)]
@@ -87,10 +87,10 @@ impl Gossip {
             let member = self.dialer.callee(node_id);
             match call(member, limit, |client| async move { client.rpc(AskMembers).await }).await {
                 Ok(members) => {
-                    let places: Vec<NodeInfo> = members.nodes.values().cloned().collect();
+                    let infos: Vec<NodeInfo> = members.nodes.values().cloned().collect();
                     self.dialer.endpoint.book.vouched(node_id, members);
-                    for info in places {
-                        self.dialer.endpoint.book.told_of(&info.public_key, info.addresses);
+                    for info in infos {
+                        self.dialer.endpoint.book.note_unverified(&info.public_key, info.addresses);
                     }
                 }
                 Err(_) => {
@@ -103,31 +103,31 @@ impl Gossip {
 
     /// Asks the other members to send the membership to a new node that has rejected this node. Returns whether one of
     /// them succeeded, which needs the new node to have been given that member's ticket.
-    pub(crate) async fn have_vouched_for_members(&self, newcomer: &Peer) -> bool {
+    pub(crate) async fn ask_members_to_gossip(&self, newcomer: &Peer) -> bool {
         let others =
             self.dialer.endpoint.book.members().into_iter().filter(|node_id| *node_id != newcomer.node_id);
         // This node may have to dial the member, which then dials the new node.
         let limit = 2 * self.dialer.endpoint.timeouts.connect + self.dialer.endpoint.timeouts.rpc;
-        let told = others.map(|node_id| async move {
-            let (member, request) = (self.dialer.callee(node_id), VouchTo(newcomer.clone()));
+        let sent = others.map(|node_id| async move {
+            let (member, request) = (self.dialer.callee(node_id), GossipTo(newcomer.clone()));
             call(member, limit, |client| async move { client.rpc(request).await }).await.unwrap_or(false)
         });
-        told.collect::<FuturesUnordered<_>>().any(async |told| told).await
+        sent.collect::<FuturesUnordered<_>>().any(async |sent| sent).await
     }
 
     /// Sends the membership to a new node, and returns whether that succeeded. The new node must admit this one. The
     /// connection is closed afterwards, because this node does not admit the new node before it is a member.
-    pub(crate) async fn vouch_to(&self, newcomer: &Peer, members: Members) -> bool {
+    pub(crate) async fn gossip_to(&self, newcomer: &Peer, members: Members) -> bool {
         let limit = self.dialer.endpoint.timeouts.connect;
-        let told = tokio::time::timeout(limit, async {
+        let sent = tokio::time::timeout(limit, async {
             let addr = endpoint_addr(&self.dialer.endpoint.dialable(&newcomer.info))?;
             let connection = connect(&self.dialer.endpoint.iroh, addr, ALPN_RAFT).await.ok()?;
             self.dialer.exchange_hellos(&connection, newcomer.node_id).await.ok()?;
-            let told = tell_members(&connection, limit, members).await;
+            let sent = report_members(&connection, limit, members).await;
             connection.close(VarInt::from_u32(0), b"told");
-            told
+            sent
         });
-        matches!(told.await, Ok(Some(())))
+        matches!(sent.await, Ok(Some(())))
     }
 
     /// Sends the membership to a node that is about to be added. It may know only this leader, and must admit the next one
@@ -137,7 +137,7 @@ impl Gossip {
             (self.dialer.endpoint.book.logged_members(), self.dialer.endpoint.own_peer());
         members.nodes.insert(own.node_id, own.info);
         // If this fails, the node still learns the members from the log.
-        tell_members(&connection, self.dialer.endpoint.timeouts.rpc, members).await;
+        report_members(&connection, self.dialer.endpoint.timeouts.rpc, members).await;
     }
 
     /// Applies a membership that another node has sent without being asked.
@@ -148,7 +148,7 @@ impl Gossip {
     }
 }
 
-async fn tell_members(connection: &Connection, timeout: Duration, members: Members) -> Option<()> {
-    let request = TellMembers(members);
+async fn report_members(connection: &Connection, timeout: Duration, members: Members) -> Option<()> {
+    let request = ReportMembers(members);
     call(Callee::Connected(connection), timeout, |client| async move { client.rpc(request).await }).await.ok()
 }

@@ -22,7 +22,7 @@ use crate::peer::connection::call::call;
 use crate::peer::connection::dialer::Dialer;
 use crate::peer::connection::links::ConnectionClass;
 use crate::ticket::node::public_key;
-use crate::wire::messages::TellObserved;
+use crate::wire::messages::ReportObservedAddress;
 
 /// Pause between two checks of the path to a member.
 const CHECK_INTERVAL_MS: u64 = 500;
@@ -87,7 +87,7 @@ async fn keep_reporting(dialer: Dialer, node_id: NodeId) {
         });
         if is_due {
             let limit = dialer.endpoint.timeouts.connect + dialer.endpoint.timeouts.rpc;
-            let (member, report) = (dialer.callee(node_id), TellObserved(addr));
+            let (member, report) = (dialer.callee(node_id), ReportObservedAddress(addr));
             if call(member, limit, |client| async move { client.rpc(report).await }).await.is_err() {
                 tracing::debug!(peer = %node_id, "node {node_id} did not acknowledge that it is seen at {addr}");
             }

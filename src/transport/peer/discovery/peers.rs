@@ -31,7 +31,7 @@ impl KnownPeers {
     /// Connects to a node that was given the ticket of any member, not necessarily of this one.
     async fn meet(&self, peer: &Peer) -> Result<(), LinkError> {
         // Forget an earlier refusal, so that it is not returned in place of a new dial.
-        self.dialer.links.note_let_in(peer.node_id);
+        self.dialer.links.note_admitted_by(peer.node_id);
         let error = match self.dialer.connection(peer.node_id, ConnectionClass::Control).await {
             Ok(connection) => {
                 Gossip::new(self.dialer.clone()).send_members(connection).await;
@@ -41,8 +41,8 @@ impl KnownPeers {
         };
         match error {
             LinkError::Refused(reason) if self.dialer.links.rejected_by().contains(&peer.node_id) => {
-                if Gossip::new(self.dialer.clone()).have_vouched_for_members(peer).await {
-                    self.dialer.links.note_let_in(peer.node_id);
+                if Gossip::new(self.dialer.clone()).ask_members_to_gossip(peer).await {
+                    self.dialer.links.note_admitted_by(peer.node_id);
                     return self.dialer.connection(peer.node_id, ConnectionClass::Control).await.map(drop);
                 }
                 let to_do = "start it with the ticket of a member (`--peer`)";
@@ -94,7 +94,7 @@ impl Peers for KnownPeers {
         // A dial has its own timeout.
         let is_met = self.dialer.connection(node_id, ConnectionClass::Control).await.is_ok();
         if is_met {
-            self.dialer.links.note_let_in(node_id);
+            self.dialer.links.note_admitted_by(node_id);
         }
         is_met
     }

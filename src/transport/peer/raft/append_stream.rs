@@ -24,9 +24,9 @@ pub(crate) type AppendResult = openraft::raft::AppendResult<TypeConfig>;
 /// Opens a stream of appends on a connection. If that times out, the connection is closed.
 pub(crate) async fn open_append_stream(
     connection: &Connection,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<(mpsc::Sender<Append>, mpsc::Receiver<AppendReply>), RpcError> {
-    let opened = call(Callee::Connected(connection), patience, |client| {
+    let opened = call(Callee::Connected(connection), timeout, |client| {
         client.bidi_streaming(AppendStream, PIPELINE_DEPTH, PIPELINE_DEPTH)
     });
     match opened.await {

@@ -22,11 +22,11 @@ use crate::peer::connection::dialer::Dialer;
 use crate::peer::connection::links::ConnectionClass;
 use crate::wire::frame::{StreamError, WIRE_MESSAGE_MAX_BYTES, next_len, read_rest};
 use crate::wire::messages::{ForwardAnswer, ForwardStream, Forwarded};
-use crate::wire::mux::client::{Line, PIPELINE_DEPTH};
+use crate::wire::mux::client::{PIPELINE_DEPTH, RequestStream};
 use crate::wire::mux::server::serve as answer_all;
 use crate::wire::mux::{FORWARD_BATCH_MAX_COUNT, Numbered, Payload};
 
-type ForwardLine = Line<ForwardRequest, ForwardAnswer>;
+type LeaderStream = RequestStream<ForwardRequest, ForwardAnswer>;
 
 /// The requests that share a stream. QUIC sends packets of a connection's streams in turn.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -68,13 +68,13 @@ impl Traffic {
     }
 }
 
-type LineKey = (NodeId, Traffic);
+type StreamKey = (NodeId, Traffic);
 
 /// Forwards requests to the leader. Clones share the streams.
 #[derive(Clone)]
 pub struct Forwarding {
     dialer: Dialer,
-    lines: Arc<ForwardLines>,
+    streams: Arc<LeaderStreams>,
 }
 
 #[async_trait]
@@ -92,61 +92,61 @@ impl Forwarder for Forwarding {
             // The rare paths are boxed, so that the future of each forwarded write stays small.
             return Box::pin(self.forward_alone(leader, request, until)).await;
         }
-        self.forward_line(leader, Traffic::of(&request), until).await?.ask(request, until).await
+        self.stream_to(leader, Traffic::of(&request), until).await?.ask(request, until).await
     }
 }
 
-/// The lines to other nodes, each with the number of replaced connections when it was opened. After a replacement, a line
-/// takes no new requests.
+/// The streams to other nodes, each with the number of replaced connections when it was opened.
+/// After a replacement, a stream takes no new requests.
 #[derive(Default)]
-struct ForwardLines(Mutex<HashMap<LineKey, (ForwardLine, u64)>>);
+struct LeaderStreams(Mutex<HashMap<StreamKey, (LeaderStream, u64)>>);
 
-impl ForwardLines {
-    fn open_to(&self, key: LineKey, replacements: u64) -> Option<ForwardLine> {
+impl LeaderStreams {
+    fn open_to(&self, key: StreamKey, replacements: u64) -> Option<LeaderStream> {
         usable(self.lock().get(&key), replacements)
     }
 
-    /// The line on a connection that has just been found open, unless another task was faster.
-    fn open(&self, key: LineKey, replacements: u64, open: impl FnOnce() -> ForwardLine) -> ForwardLine {
-        let mut lines = self.lock();
-        usable(lines.get(&key), replacements).unwrap_or_else(|| {
-            let line = open();
-            lines.insert(key, (line.clone(), replacements));
-            line
+    /// Opens a stream on a connection that has just been found open, or returns the one that a faster task opened.
+    fn open(&self, key: StreamKey, replacements: u64, open: impl FnOnce() -> LeaderStream) -> LeaderStream {
+        let mut streams = self.lock();
+        usable(streams.get(&key), replacements).unwrap_or_else(|| {
+            let stream = open();
+            streams.insert(key, (stream.clone(), replacements));
+            stream
         })
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<LineKey, (ForwardLine, u64)>> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<StreamKey, (LeaderStream, u64)>> {
         self.0.lock().expect("no code panics while it holds this lock")
     }
 }
 
-fn usable(kept: Option<&(ForwardLine, u64)>, replacements: u64) -> Option<ForwardLine> {
-    kept.filter(|(line, opened_at)| *opened_at >= replacements && line.is_open())
-        .map(|(line, _)| line.clone())
+fn usable(kept: Option<&(LeaderStream, u64)>, replacements: u64) -> Option<LeaderStream> {
+    kept.filter(|(stream, opened_at)| *opened_at >= replacements && stream.is_open())
+        .map(|(stream, _)| stream.clone())
 }
 
 impl Forwarding {
     /// Forwards over this node's connections.
     pub fn new(dialer: Dialer) -> Self {
-        Self { dialer, lines: Arc::default() }
+        Self { dialer, streams: Arc::default() }
     }
 
-    async fn forward_line(
+    async fn stream_to(
         &self,
         leader: NodeId,
         traffic: Traffic,
         until: Instant,
-    ) -> Result<ForwardLine, ForwardError> {
+    ) -> Result<LeaderStream, ForwardError> {
         let replacements = self.dialer.links.replacements.load(Ordering::Acquire);
-        if let Some(line) = self.lines.open_to((leader, traffic), replacements) {
-            return Ok(line);
+        if let Some(stream) = self.streams.open_to((leader, traffic), replacements) {
+            return Ok(stream);
         }
         let connection = Box::pin(self.forward_connection(leader, traffic.connection_class(), until)).await?;
-        let patience = self.dialer.endpoint.timeouts.rpc;
+        let timeout = self.dialer.endpoint.timeouts.rpc;
         Ok(self
-            .lines
-            .open((leader, traffic), replacements, || open_line(leader, traffic, connection, patience)))
+            .streams
+            .open((leader, traffic), replacements, || open_stream(leader, traffic, connection, timeout)))
     }
 
     /// Sends a request on a stream of its own, so that it does not wait behind forwarded writes.
@@ -184,10 +184,10 @@ impl Forwarding {
     }
 }
 
-/// Opens a stream on a connection to a node, within `patience`.
-fn open_line(node_id: NodeId, traffic: Traffic, connection: Connection, patience: Duration) -> ForwardLine {
+/// Opens a stream on a connection to a node, within `timeout`.
+fn open_stream(node_id: NodeId, traffic: Traffic, connection: Connection, timeout: Duration) -> LeaderStream {
     let opened = async move {
-        let opened = call(Callee::Connected(&connection), patience, |client| {
+        let opened = call(Callee::Connected(&connection), timeout, |client| {
             client.bidi_streaming(ForwardStream, PIPELINE_DEPTH, PIPELINE_DEPTH)
         });
         opened.await.map_err(|error| match error {
@@ -195,7 +195,7 @@ fn open_line(node_id: NodeId, traffic: Traffic, connection: Connection, patience
             CallError::NotSent(reason) | CallError::Interrupted(reason) => reason,
         })
     };
-    Line::open(node_id, traffic.queued_max_count(), opened)
+    RequestStream::open(node_id, traffic.queued_max_count(), opened)
 }
 
 /// Answers what another node forwards on a stream.

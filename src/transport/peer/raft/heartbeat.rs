@@ -20,9 +20,9 @@ use crate::wire::raft::{AppendReply, append_result};
 
 /// The stream of heartbeats, if one is open.
 #[derive(Default)]
-pub(crate) struct HeartbeatLine(Option<OpenLine>);
+pub(crate) struct HeartbeatStream(Option<OpenStream>);
 
-struct OpenLine {
+struct OpenStream {
     connection: Connection,
     requests: mpsc::Sender<Append>,
     results: mpsc::Receiver<AppendReply>,
@@ -30,35 +30,35 @@ struct OpenLine {
     answered_at: Option<Instant>,
 }
 
-impl HeartbeatLine {
+impl HeartbeatStream {
     /// Sends one heartbeat and returns its answer. Opens a stream first, unless one is open on this connection.
     pub(crate) async fn beat(
         &mut self,
         connection: Connection,
-        patience: Duration,
+        timeout: Duration,
         request: AppendRequest,
         consensus: &ConsensusState,
     ) -> Result<AppendResult, RpcError> {
         // The stream is taken out of `self`, so that it is dropped if this heartbeat is cancelled or fails.
-        let mut line = match self.0.take() {
-            Some(line) if line.connection.stable_id() == connection.stable_id() => line,
+        let mut stream = match self.0.take() {
+            Some(stream) if stream.connection.stable_id() == connection.stable_id() => stream,
             _ => {
-                let (requests, results) = open_append_stream(&connection, patience).await?;
-                OpenLine { connection, requests, results, answered_at: None }
+                let (requests, results) = open_append_stream(&connection, timeout).await?;
+                OpenStream { connection, requests, results, answered_at: None }
             }
         };
-        let view = line.answered_at.and_then(|at| consensus.view_for(&request, at)).map(Box::new);
+        let view = stream.answered_at.and_then(|at| consensus.view_for(&request, at)).map(Box::new);
         let answer =
-            tokio::time::timeout(patience, line.exchange(Append { request: request.into(), view })).await;
+            tokio::time::timeout(timeout, stream.exchange(Append { request: request.into(), view })).await;
         let answer = answer.map_err(|_| broken("the peer did not answer in time"))??;
-        line.answered_at = Some(Instant::now());
+        stream.answered_at = Some(Instant::now());
         // A refusal is the last answer of a stream.
-        self.0 = answer.is_ok().then_some(line);
+        self.0 = answer.is_ok().then_some(stream);
         Ok(answer)
     }
 }
 
-impl OpenLine {
+impl OpenStream {
     async fn exchange(&mut self, beat: Append) -> Result<AppendResult, RpcError> {
         self.requests.send(beat).await.map_err(|error| unreachable(&error))?;
         let answer = self.results.recv().await.map_err(|error| unreachable(&error))?;

@@ -31,12 +31,12 @@ use tokio_util::task::AbortOnDropHandle;
 use super::append_stream::{
     AppendRequest, AppendResult, RpcError, STALLED, broken, open_append_stream, unreachable,
 };
-use super::heartbeat::HeartbeatLine;
+use super::heartbeat::HeartbeatStream;
 use crate::peer::connection::call::{CallError, call};
 use crate::peer::connection::dialer::Dialer;
 use crate::peer::connection::links::ConnectionClass;
 use crate::peer::connection::stall::stalled;
-use crate::wire::messages::{Append, CastPreVote, CastVote, HandOver, RaftRpcProtocol};
+use crate::wire::messages::{Append, CastPreVote, CastVote, RaftRpcProtocol, TransferLeadership};
 use crate::wire::raft::{AppendReply, append_result};
 
 /// A stream without requests ends after this time. The follower would otherwise end it, which counts as a failure.
@@ -44,7 +44,7 @@ const IDLE: Duration = Duration::from_millis(limits::STREAM_IDLE_MS);
 
 /// How often a stream checks whether it is idle or stalled, within the shorter of the two timeouts. It polls,
 /// because a notification of each request would wake its task once more for each write.
-const LOOKS: u32 = 4;
+const CHECKS_PER_TIMEOUT: u32 = 4;
 
 /// Makes clients of other nodes for Raft.
 #[derive(Clone)]
@@ -56,8 +56,8 @@ impl Network {
         Self(dialer)
     }
 
-    fn client(&self, target: NodeId, stream_lane: ConnectionClass) -> PeerClient {
-        let heartbeats = (stream_lane == ConnectionClass::Control).then(HeartbeatLine::default);
+    fn client(&self, target: NodeId, stream_class: ConnectionClass) -> PeerClient {
+        let heartbeats = (stream_class == ConnectionClass::Control).then(HeartbeatStream::default);
         PeerClient { dialer: self.0.clone(), target, heartbeats }
     }
 }
@@ -79,12 +79,12 @@ pub struct PeerClient {
     dialer: Dialer,
     target: NodeId,
     /// The stream of heartbeats. It is present only in a client that sends nothing but heartbeats.
-    heartbeats: Option<HeartbeatLine>,
+    heartbeats: Option<HeartbeatStream>,
 }
 
 impl PeerClient {
-    async fn connect(&self, lane: ConnectionClass) -> Result<Connection, RpcError> {
-        self.dialer.connection(self.target, lane).await.map_err(|error| unreachable(&error))
+    async fn connect(&self, class: ConnectionClass) -> Result<Connection, RpcError> {
+        self.dialer.connection(self.target, class).await.map_err(|error| unreachable(&error))
     }
 
     /// Sends one request on the control connection, and returns its answer.
@@ -133,8 +133,8 @@ impl PeerClient {
 
     async fn beat(&mut self, request: AppendRequest, timeout: Duration) -> Result<AppendResult, RpcError> {
         let connection = self.connect(ConnectionClass::Control).await?;
-        let line = self.heartbeats.as_mut().expect("only a client for heartbeats beats");
-        line.beat(connection, timeout, request, self.dialer.guard().consensus()).await
+        let stream = self.heartbeats.as_mut().expect("only a client for heartbeats beats");
+        stream.beat(connection, timeout, request, self.dialer.guard().consensus()).await
     }
 
     async fn open_pipe<S>(&self, input: S) -> Result<AppendPipe, RpcError>
@@ -179,9 +179,9 @@ impl AppendPipe {
     async fn next(&mut self) -> Option<Result<AppendResult, RpcError>> {
         // This future is kept across the loop, because a message that is half read cannot be read again.
         let mut result = std::pin::pin!(self.results.recv());
-        let (began, period) = (Instant::now(), self.stall.min(IDLE) / LOOKS);
+        let (began, period) = (Instant::now(), self.stall.min(IDLE) / CHECKS_PER_TIMEOUT);
         // An immediate first tick would wake the thread again after each answer.
-        let mut look = tokio::time::interval_at(began + period, period);
+        let mut check = tokio::time::interval_at(began + period, period);
         // The stall timer starts when a check first finds an unanswered request.
         let mut stall = std::pin::pin!(stalled(&self.connection, self.stall));
         // A stream is opened for a request, which the pump may not have counted yet.
@@ -200,7 +200,7 @@ impl AppendPipe {
                         Err(error) => Some(Err(unreachable(&error))),
                     };
                 }
-                _ = look.tick(), if !is_owed => {
+                _ = check.tick(), if !is_owed => {
                     is_owed = self.sent.load(Ordering::Acquire) > self.received || self.pump.is_finished();
                     if !is_owed && began.elapsed() >= IDLE {
                         return None;
@@ -288,7 +288,7 @@ impl NetTransferLeader<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RpcError> {
         let reply = self.call(Rpc::TransferLeader, &option, |client| async move {
-            client.rpc(HandOver(req.into())).await
+            client.rpc(TransferLeadership(req.into())).await
         });
         Ok(reply.await?.map_err(Into::into))
     }

@@ -41,7 +41,7 @@ const INSTALL_TIMEOUT_MS: u64 = 30_000;
 const INSTALL_BYTES_PER_S: u64 = 1024 * 1024;
 
 /// The most chunks that may be queued for the stream.
-const PIECES_QUEUED_MAX_COUNT: usize = 8;
+const CHUNKS_QUEUED_MAX_COUNT: usize = 8;
 
 /// Time to wait for the answer of a receiver that has stopped accepting chunks. It is short, because the receiver sends
 /// its answer before it stops.
@@ -147,7 +147,7 @@ impl Transfer<'_> {
     /// Rebuilds the snapshot if it is corrupt.
     async fn verify(&self) -> Result<(), String> {
         let checked = self.reader().check_snapshot(&self.snapshot).await;
-        checked.map_err(|damage| format!("it is corrupt: {damage}"))
+        checked.map_err(|corruption| format!("it is corrupt: {corruption}"))
     }
 
     fn header(&self, len: u64) -> InstallSnapshot {
@@ -157,10 +157,10 @@ impl Transfer<'_> {
     async fn offer_growing(&self, max_bytes: u64) -> Offered {
         let offer = OfferGrowing(self.header(max_bytes));
         let opened = call(Callee::Connected(&self.connection), install_timeout(max_bytes), |client| {
-            client.bidi_streaming::<_, Bytes, _>(offer, PIECES_QUEUED_MAX_COUNT, 1)
+            client.bidi_streaming::<_, Bytes, _>(offer, CHUNKS_QUEUED_MAX_COUNT, 1)
         });
-        let (pieces, answers) = opened.await.map_err(|error| error.to_string())?;
-        self.send_missing(Length::AtMost(max_bytes), pieces, answers).await
+        let (chunks, answers) = opened.await.map_err(|error| error.to_string())?;
+        self.send_missing(Length::AtMost(max_bytes), chunks, answers).await
     }
 
     async fn offer_complete(&self) -> Offered {
@@ -168,17 +168,17 @@ impl Transfer<'_> {
         let checksum = data.checksum().await.map_err(|error| format!("{UNREADABLE}: {error}"))?;
         let offer = OfferSnapshot { header: self.header(len), checksum };
         let opened = call(Callee::Connected(&self.connection), install_timeout(len), |client| {
-            client.bidi_streaming::<_, Bytes, _>(offer, PIECES_QUEUED_MAX_COUNT, 1)
+            client.bidi_streaming::<_, Bytes, _>(offer, CHUNKS_QUEUED_MAX_COUNT, 1)
         });
-        let (pieces, answers) = opened.await.map_err(|error| error.to_string())?;
-        self.send_missing(Length::Exactly(len), pieces, answers).await
+        let (chunks, answers) = opened.await.map_err(|error| error.to_string())?;
+        self.send_missing(Length::Exactly(len), chunks, answers).await
     }
 
     /// Sends what the receiver of an offer lacks.
     async fn send_missing(
         &self,
         length: Length,
-        pieces: mpsc::Sender<Bytes>,
+        chunks: mpsc::Sender<Bytes>,
         mut answers: mpsc::Receiver<OfferAnswer>,
     ) -> Offered {
         let len = length.max_bytes();
@@ -189,7 +189,7 @@ impl Transfer<'_> {
             Some(OfferAnswer::SendFrom(offset)) if offset <= len => offset,
             Some(OfferAnswer::SendFrom(offset)) => return Err(format!("it asks for byte {offset} of {len}")),
         };
-        if let Err(reason) = self.send_from(offset, length, pieces).await {
+        if let Err(reason) = self.send_from(offset, length, chunks).await {
             return match tokio::time::timeout(LAST_ANSWER_TIMEOUT, answers.recv()).await {
                 Ok(Ok(Some(OfferAnswer::Ended(Err(answer))))) if blames_file(&answer) => Err(answer),
                 _ => Err(reason),
@@ -208,10 +208,10 @@ impl Transfer<'_> {
         self.verify().await?;
         let len = self.snapshot.snapshot.len();
         let opened = call(Callee::Connected(&self.connection), install_timeout(len), |client| async move {
-            client.client_streaming::<_, Bytes, _>(self.header(len), PIECES_QUEUED_MAX_COUNT).await
+            client.client_streaming::<_, Bytes, _>(self.header(len), CHUNKS_QUEUED_MAX_COUNT).await
         });
-        let (pieces, installed) = opened.await.map_err(|error| error.to_string())?;
-        self.send_from(0, Length::Exactly(len), pieces).await?;
+        let (chunks, installed) = opened.await.map_err(|error| error.to_string())?;
+        self.send_from(0, Length::Exactly(len), chunks).await?;
         in_install_time(len, installed).await?
     }
 
@@ -219,33 +219,33 @@ impl Transfer<'_> {
         &self,
         mut offset: u64,
         length: Length,
-        pieces: mpsc::Sender<Bytes>,
+        chunks: mpsc::Sender<Bytes>,
     ) -> Result<(), String> {
         let (target, data, bytes) = (self.target, &self.snapshot.snapshot, length.max_bytes());
         tracing::info!(peer = %target, offset, bytes, "sending a snapshot of {length} to node {target}");
         let mut file = self.reader().throttled_chunks(data.clone(), offset);
         let unreadable = |reason| format!("{UNREADABLE}: {reason}");
-        while let Some(piece) = in_piece_time(file.try_next()).await.map_err(unreadable)? {
+        while let Some(chunk) = in_chunk_time(file.try_next()).await.map_err(unreadable)? {
             // The log after a replaced snapshot is purged, so the receiver would need the newer one too.
             if data.is_complete() && offset < data.len() / 2 && !self.reader().is_current_snapshot(data) {
                 return Err("a newer snapshot has replaced it, and is sent instead".to_owned());
             }
-            offset += piece.len() as u64;
+            offset += chunk.len() as u64;
             if offset > bytes {
                 return Err(
                     "it is larger than was announced, and is continued once it is complete".to_owned()
                 );
             }
-            in_piece_time(pieces.send(piece)).await?;
+            in_chunk_time(chunks.send(chunk)).await?;
         }
         match length {
             Length::Exactly(_) => Ok(()),
-            Length::AtMost(_) => in_piece_time(pieces.send(Bytes::new())).await,
+            Length::AtMost(_) => in_chunk_time(chunks.send(Bytes::new())).await,
         }
     }
 }
 
-async fn in_piece_time<T, E: ToString>(work: impl Future<Output = Result<T, E>>) -> Result<T, String> {
+async fn in_chunk_time<T, E: ToString>(work: impl Future<Output = Result<T, E>>) -> Result<T, String> {
     let done = tokio::time::timeout(Duration::from_millis(WIRE_SNAPSHOT_PIECE_TIMEOUT_MS), work).await;
     done.map_err(|_| format!("no progress for {WIRE_SNAPSHOT_PIECE_TIMEOUT_MS} ms"))?
         .map_err(|error| error.to_string())

@@ -137,27 +137,27 @@ impl RpcServer {
             RaftRpcMessage::Vouchers(WithChannels { tx, .. }) => {
                 tx.send(vouchers::issue(&self.dialer.endpoint)).await
             }
-            RaftRpcMessage::AskFounding(WithChannels { tx, .. }) => {
+            RaftRpcMessage::AskBootstrap(WithChannels { tx, .. }) => {
                 tx.send(self.bootstrap.founding_view(raft).await).await
             }
-            RaftRpcMessage::AgreeToFounding(WithChannels { inner, tx, .. }) => {
-                tx.send(self.bootstrap.agree_to_founding(connection, raft, inner.0).await).await
+            RaftRpcMessage::AgreeToBootstrap(WithChannels { inner, tx, .. }) => {
+                tx.send(self.bootstrap.agree_to_bootstrap(connection, raft, inner.0).await).await
             }
-            RaftRpcMessage::VouchTo(WithChannels { inner, tx, .. }) => {
+            RaftRpcMessage::GossipTo(WithChannels { inner, tx, .. }) => {
                 let members = self.gossip.members_where_they_are(&observe::metrics(raft).membership_config);
-                tx.send(self.gossip.vouch_to(&inner.0, members).await).await
+                tx.send(self.gossip.gossip_to(&inner.0, members).await).await
             }
-            RaftRpcMessage::TellMembers(WithChannels { inner, tx, .. }) => {
+            RaftRpcMessage::ReportMembers(WithChannels { inner, tx, .. }) => {
                 self.gossip.hear_of_members(connection, inner.0);
                 tx.send(()).await
             }
-            RaftRpcMessage::TellReached(WithChannels { inner, tx, .. }) => {
+            RaftRpcMessage::ReportDurablePosition(WithChannels { inner, tx, .. }) => {
                 tx.send(guard.hear_reached(key, inner.boot, inner.reached).await).await
             }
             RaftRpcMessage::Compare(WithChannels { inner, tx, .. }) => {
                 tx.send(guard.compare(inner.0).await).await
             }
-            RaftRpcMessage::TellObserved(WithChannels { inner, tx, .. }) => {
+            RaftRpcMessage::ReportObservedAddress(WithChannels { inner, tx, .. }) => {
                 nat::receive_report(&self.dialer, connection, inner.0);
                 tx.send(()).await
             }

@@ -16,7 +16,7 @@ use aspen_model::{AuthError, PublicKey};
 use iroh::endpoint::{IncomingZeroRttConnection, VarInt};
 
 use crate::network::endpoint::NodeEndpoint;
-use crate::network::endpoint::allowlist::STRANGER;
+use crate::network::endpoint::allowlist::UNKNOWN_KEY_REASON;
 use crate::peer::bootstrap::by_name::server::{self as by_name, NameServer};
 use crate::peer::bootstrap::join::{BUSY, JoinProtocol};
 use crate::peer::discovery::vouchers;
@@ -33,7 +33,7 @@ use crate::wire::protocols::{Proof, Protocol};
 pub(crate) const UNSCREENED_MAX_COUNT: u64 = 20_000;
 
 /// The most keys that are remembered for having presented a ticket or the secret. The oldest one is forgotten first.
-const VOUCHED_MAX_COUNT: usize = 1_024;
+const SCREENED_KEYS_MAX_COUNT: usize = 1_024;
 
 /// Pause between two checks whether a caller has shown its key. iroh reports that only for a connection that it is given.
 const KEY_POLL_INTERVAL_MS: u64 = 5;
@@ -42,12 +42,12 @@ const KEY_POLL_INTERVAL_MS: u64 = 5;
 pub(crate) struct Screening {
     endpoint: Arc<NodeEndpoint>,
     handlers: Handlers,
-    vouched: Mutex<VecDeque<PublicKey>>,
+    screened_keys: Mutex<VecDeque<PublicKey>>,
 }
 
 impl Screening {
     pub(super) fn new(endpoint: Arc<NodeEndpoint>, handlers: Handlers) -> Self {
-        Self { endpoint, handlers, vouched: Mutex::default() }
+        Self { endpoint, handlers, screened_keys: Mutex::default() }
     }
 
     pub(super) fn is_on(&self) -> bool {
@@ -66,7 +66,7 @@ impl Screening {
         let key = connection.peer_identity().and_then(|_| connection.remote_id().ok());
         let Some((alpn, key)) = connection.alpn().zip(key) else { return false };
         let key = public_key(&key);
-        if self.endpoint.allowed_keys.knows(&key) || self.vouched().contains(&key) {
+        if self.endpoint.allowed_keys.knows(&key) || self.screened_keys().contains(&key) {
             return true;
         }
         let Protocol { proof, unadmitted_max_bytes: max_bytes, .. } = *Protocol::accepted(&alpn);
@@ -87,7 +87,7 @@ impl Screening {
             }
             Proof::SignedStatement => {
                 let is_signed = self.shows_members_signature(connection, key, max_bytes).await == Some(true);
-                (!is_signed).then(|| (REFUSED, STRANGER.to_owned()))
+                (!is_signed).then(|| (REFUSED, UNKNOWN_KEY_REASON.to_owned()))
             }
             Proof::Vouchers => {
                 if let Ok((_send, recv)) = connection.accept_bi().await {
@@ -99,18 +99,18 @@ impl Screening {
             Proof::KeyAndHello | Proof::MachineKey => {
                 // It may be a member that this node has not heard of yet.
                 self.endpoint.book.have_members_asked();
-                Some((REFUSED, STRANGER.to_owned()))
+                Some((REFUSED, UNKNOWN_KEY_REASON.to_owned()))
             }
         };
         let Some((code, reason)) = refusal else {
-            let mut vouched = self.vouched();
-            vouched.truncate(VOUCHED_MAX_COUNT - 1);
-            vouched.push_front(key);
+            let mut screened_keys = self.screened_keys();
+            screened_keys.truncate(SCREENED_KEYS_MAX_COUNT - 1);
+            screened_keys.push_front(key);
             connection.close(VarInt::from_u32(BUSY), b"the key is noted: try again");
             return false;
         };
         metrics::counter!("aspen_transport_rejected_total").increment(1);
-        if self.endpoint.stranger_log.is_worth_a_line(key) {
+        if self.endpoint.rejection_log.should_log(key) {
             tracing::warn!(%key, "rejected a connection: {reason}");
         }
         connection.close(VarInt::from_u32(code), reason.as_bytes());
@@ -161,7 +161,7 @@ impl Screening {
         }
     }
 
-    fn vouched(&self) -> MutexGuard<'_, VecDeque<PublicKey>> {
-        self.vouched.lock().expect("no code panics while it holds this lock")
+    fn screened_keys(&self) -> MutexGuard<'_, VecDeque<PublicKey>> {
+        self.screened_keys.lock().expect("no code panics while it holds this lock")
     }
 }

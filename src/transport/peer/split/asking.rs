@@ -50,7 +50,7 @@ impl SplitWatch {
     /// Asks the members that are not connected, round after round. It asks all known members at the start, and after a
     /// decision has changed.
     pub(super) async fn keep_asking(&self) {
-        let (guard, replica, mut sent) = (self.parts.dialer.guard(), &self.parts.replica, None);
+        let (guard, replica, mut sent) = (self.inputs.dialer.guard(), &self.inputs.replica, None);
         loop {
             let is_outside = replica.findings.first_of(WAITS_TO_JOIN).is_some();
             let interval = if is_outside { OUTSIDE_ROUND_INTERVAL } else { ROUND_INTERVAL };
@@ -59,7 +59,7 @@ impl SplitWatch {
             let is_due = |key: &PublicKey| asks_all || guard.is_untold(key) || !self.is_connected(key);
             let due =
                 members.iter().filter(|(key, _)| is_due(key)).map(|(_, node_id)| self.ask_member(*node_id));
-            let listed_count = if guard.asks_listed() { (self.parts.listed)(&members).len() } else { 0 };
+            let listed_count = if guard.asks_listed() { (self.inputs.listed)(&members).len() } else { 0 };
             // These rounds could keep a slow node from electing a leader.
             let idle = (!replica.has_leader())
                 .then(|| AbortOnDropHandle::new(tokio::spawn(idle_pause(ROUND_INTERVAL))));
@@ -86,10 +86,11 @@ impl SplitWatch {
     }
 
     async fn ask_member(&self, node_id: NodeId) {
-        let dialer = &self.parts.dialer;
+        let dialer = &self.inputs.dialer;
         // The address book may not have the membership yet.
-        let logged =
-            || observe::with_metrics(&self.parts.raft, |it| it.membership_config.get_node(&node_id).cloned());
+        let logged = || {
+            observe::with_metrics(&self.inputs.raft, |it| it.membership_config.get_node(&node_id).cloned())
+        };
         while let Some(info) = dialer.book().to_dial(node_id).map(|peer| peer.info).or_else(logged) {
             let key = info.public_key;
             let has_testified = self.ask(info).await;
@@ -112,14 +113,14 @@ impl SplitWatch {
     /// Asks one of the listed machines that are not `members`. It retries during the first round, which must not end
     /// just because the resolver fails while the machine boots.
     async fn ask_listed(&self, members: &BTreeMap<PublicKey, NodeId>, number: usize) {
-        while let Some(search) = (self.parts.listed)(members).into_iter().nth(number) {
+        while let Some(search) = (self.inputs.listed)(members).into_iter().nth(number) {
             let is_reached = match search.await {
                 Some(found) => {
                     join_all(found.into_iter().map(|it| self.ask(it))).await.iter().all(Option::is_some)
                 }
                 None => false,
             };
-            if is_reached || self.parts.dialer.guard().stage() != Stage::Asking {
+            if is_reached || self.inputs.dialer.guard().stage() != Stage::Asking {
                 return;
             }
             sleep(REDIAL_PAUSE).await;
@@ -128,7 +129,7 @@ impl SplitWatch {
 
     /// Asks one node, and returns whether it answered with a testimony. Returns `None` if the node was not reached.
     async fn ask(&self, callee: NodeInfo) -> Option<bool> {
-        let (dialer, key) = (&self.parts.dialer, callee.public_key);
+        let (dialer, key) = (&self.inputs.dialer, callee.public_key);
         let addr = endpoint_addr(&dialer.endpoint.dialable(&callee))?;
         let connection = connect(&dialer.endpoint.iroh, addr, ALPN_RECOVERY).await.ok()?;
         let Some(notices) = self.notices() else { return Some(false) };
@@ -151,7 +152,7 @@ impl SplitWatch {
                 .map(|peer| NodeInfo { relay_url: None, ..peer.info.clone() })
                 .collect()
         };
-        let Reach { bind_addr, paths, .. } = self.parts.dialer.endpoint.reach;
+        let Reach { bind_addr, paths, .. } = self.inputs.dialer.endpoint.reach;
         if lost().is_empty() || paths == Paths::Relay {
             return;
         }
@@ -185,7 +186,7 @@ impl SplitWatch {
 
     async fn notify(&self, from: &Endpoint, lost: NodeInfo) -> Option<Statement> {
         let connection = connect(from, endpoint_addr(&lost)?, ALPN_RECOVERY).await.ok()?;
-        let key = self.parts.dialer.endpoint.iroh.secret_key();
+        let key = self.inputs.dialer.endpoint.iroh.secret_key();
         self.exchange(&connection, &Statement::signed(self.notices()?, key, public_key(&from.id()))).await
     }
 
@@ -209,7 +210,7 @@ impl SplitWatch {
             let author = self.take_notices(public_key(&connection.remote_id()), &statement)?;
             let response = self.respond(author, began, &statement).await?;
             let answer =
-                Statement::new(self.notices()?, self.parts.dialer.guard().introduce(Some(response)).await);
+                Statement::new(self.notices()?, self.inputs.dialer.guard().introduce(Some(response)).await);
             write_message(&mut send, &answer).await.ok()?;
             Some(connection.closed().await)
         };
@@ -220,7 +221,7 @@ impl SplitWatch {
 
     /// Returns this node's response to a caller's statement, or `None` for an unknown caller, which gets no answer.
     async fn respond(&self, author: PublicKey, began: Instant, statement: &Statement) -> Option<Response> {
-        let (dialer, book) = (&self.parts.dialer, self.parts.dialer.book());
+        let (dialer, book) = (&self.inputs.dialer, self.inputs.dialer.book());
         let is_trusted = book.admitted(&author).is_some()
             || book.is_listed(&author)
             || self.members().contains_key(&author);
@@ -240,15 +241,15 @@ impl SplitWatch {
     }
 
     fn notices(&self) -> Option<Notices> {
-        let cluster_id = self.parts.dialer.endpoint.metadata.cluster_id()?;
+        let cluster_id = self.inputs.dialer.endpoint.metadata.cluster_id()?;
         // A node without a log sends no notices, because it adopts the ID of any cluster that calls it.
-        let has_log = observe::with_metrics(&self.parts.raft, observe::is_initialized);
+        let has_log = observe::with_metrics(&self.inputs.raft, observe::is_initialized);
         has_log.then(|| Notices::of(self.lock().record(), cluster_id, now_ms()))
     }
 
     /// Acts on the notices of a statement, and returns its author.
     fn take_notices(&self, remote: PublicKey, statement: &Statement) -> Option<PublicKey> {
-        let (author, own) = (statement.author(remote)?, self.parts.dialer.endpoint.metadata.cluster_id()?);
+        let (author, own) = (statement.author(remote)?, self.inputs.dialer.endpoint.metadata.cluster_id()?);
         self.step(Event::Stated(author, &statement.notices, own));
         Some(author)
     }

@@ -61,7 +61,7 @@ pub struct SplitParts {
 
 /// Watches for a second cluster, and for a second history.
 pub struct SplitWatch {
-    pub(super) parts: SplitParts,
+    pub(super) inputs: SplitParts,
     watch: Mutex<Watch>,
     /// Ends the long pause of a busy node. The starting node needs to know whether this one can still win an election.
     pub(super) asked_by_starting_node: Notify,
@@ -69,31 +69,31 @@ pub struct SplitWatch {
 
 impl SplitWatch {
     /// Puts the stored decisions into effect. The node must not have answered peers or clients yet. It blocks.
-    pub fn new(mut parts: SplitParts) -> Arc<Self> {
+    pub fn new(mut inputs: SplitParts) -> Arc<Self> {
         // The advice to move the directory must not name a link to it, as systemd makes one.
-        parts.dir = parts.dir.canonicalize().unwrap_or(parts.dir);
-        let loaded = if parts.is_on_disk { record_file::load(&parts.dir) } else { Ok(Record::default()) };
+        inputs.dir = inputs.dir.canonicalize().unwrap_or(inputs.dir);
+        let loaded = if inputs.is_on_disk { record_file::load(&inputs.dir) } else { Ok(Record::default()) };
         let record = loaded.unwrap_or_else(|error| {
-            let path = parts.dir.join(RECORD_FILE);
+            let path = inputs.dir.join(RECORD_FILE);
             tracing::warn!(
                 "cannot read {}, so this node forgets all earlier recoveries: {error}",
                 path.display()
             );
             Record::default()
         });
-        let cluster_id = parts.dialer.endpoint.metadata.cluster_id();
-        let election_ms = parts.timings.election_timeout_max_ms * ELECTION_TIMEOUTS_MAX_COUNT;
+        let cluster_id = inputs.dialer.endpoint.metadata.cluster_id();
+        let election_ms = inputs.timings.election_timeout_max_ms * ELECTION_TIMEOUTS_MAX_COUNT;
         let watch = Mutex::new(Watch::new(record, cluster_id, Instant::now(), ASK_TIMEOUT, election_ms));
-        let watch = Arc::new(Self { parts, watch, asked_by_starting_node: Notify::new() });
+        let watch = Arc::new(Self { inputs, watch, asked_by_starting_node: Notify::new() });
         watch.step(Event::Asked(&Default::default()));
-        watch.parts.dialer.guard().publish(&*watch.parts.replica, &watch.parts.dir);
+        watch.inputs.dialer.guard().publish(&*watch.inputs.replica, &watch.inputs.dir);
         watch
     }
 
     /// Runs until `stop`.
     pub fn run(self: Arc<Self>, stop: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let (SplitParts { dialer, replica, dir, .. }, mut temporary) = (&self.parts, None);
+            let (SplitParts { dialer, replica, dir, .. }, mut temporary) = (&self.inputs, None);
             let witnesses = Witnesses(dialer.clone());
             let calls = Box::pin(async {
                 let guarding = dialer.guard().run(&witnesses, &**replica, dir);
@@ -115,18 +115,18 @@ impl SplitWatch {
         loop {
             let since_ms = now_ms();
             aspen_raft::ticks::pause(CHECK_INTERVAL).await;
-            let boot = |key: PublicKey| Some((key, self.parts.dialer.guard().process_of(&key)?.boot));
+            let boot = |key: PublicKey| Some((key, self.inputs.dialer.guard().process_of(&key)?.boot));
             let connected =
                 self.members().into_keys().filter(|key| self.is_connected(key)).filter_map(boot).collect();
             let quorum_age_ms =
-                self.parts.consensus.last_confirmed().and_then(|age| u64::try_from(age.as_millis()).ok());
+                self.inputs.consensus.last_confirmed().and_then(|age| u64::try_from(age.as_millis()).ok());
             self.step(Event::Checked { since_ms, connected, quorum_age_ms });
         }
     }
 
     /// Passes an event to the state machine, and acts on its state.
     pub(super) fn step(&self, event: Event<'_>) {
-        let SplitParts { dialer, replica, dir, .. } = &self.parts;
+        let SplitParts { dialer, replica, dir, .. } = &self.inputs;
         let (guard, mut watch) = (dialer.guard(), self.lock());
         let own = self.own(&watch);
         if watch.step(&own, event) {
@@ -155,7 +155,7 @@ impl SplitWatch {
     }
 
     fn own(&self, watch: &Watch) -> Own {
-        let SplitParts { dialer, replica, .. } = &self.parts;
+        let SplitParts { dialer, replica, .. } = &self.inputs;
         let mut has_list = false;
         replica.declarations.change(|own| has_list = own.list.is_some());
         Own {
@@ -170,7 +170,7 @@ impl SplitWatch {
 
     /// Saves once more after `stop`.
     async fn keep_saved(&self, stop: &CancellationToken) {
-        if !self.parts.is_on_disk {
+        if !self.inputs.is_on_disk {
             return;
         }
         let (mut saved, mut failures) = (self.lock().record().clone(), LogThrottle::default());
@@ -178,7 +178,7 @@ impl SplitWatch {
         while !is_last {
             is_last = timeout(CHECK_INTERVAL, stop.cancelled()).await.is_ok();
             let Some(record) = self.due_record(&saved, is_last) else { continue };
-            let dir = self.parts.dir.clone();
+            let dir = self.inputs.dir.clone();
             match tokio::task::spawn_blocking(move || record_file::save(&record, &dir).map(|()| record)).await
             {
                 Ok(Ok(record)) => saved = record,
@@ -200,15 +200,15 @@ impl SplitWatch {
 
     /// The other members in this node's log.
     pub(super) fn members(&self) -> BTreeMap<PublicKey, NodeId> {
-        let own = self.parts.dialer.endpoint.metadata.public_key();
-        observe::with_metrics(&self.parts.raft, |metrics| {
+        let own = self.inputs.dialer.endpoint.metadata.public_key();
+        observe::with_metrics(&self.inputs.raft, |metrics| {
             let all = metrics.membership_config.nodes().map(|(node_id, info)| (info.public_key, *node_id));
             all.filter(|(key, _)| *key != own).collect()
         })
     }
 
     pub(super) fn is_connected(&self, key: &PublicKey) -> bool {
-        !self.parts.dialer.links.connections_of(*key).is_empty()
+        !self.inputs.dialer.links.connections_of(*key).is_empty()
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, Watch> {

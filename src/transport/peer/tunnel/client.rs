@@ -41,7 +41,7 @@ const REDIAL_PAUSE: Duration = Duration::from_millis(500);
 
 /// Time after a change of this machine's addresses in which silence is blamed on the change. QUIC moves the connection
 /// meanwhile, and requests in flight survive.
-const MOVE_PATIENCE: Duration = Duration::from_secs(15);
+const MOVE_GRACE_PERIOD: Duration = Duration::from_secs(15);
 
 /// Time that a new local connection waits for a member.
 const MEMBER_WAIT: Duration = Duration::from_secs(10);
@@ -79,7 +79,7 @@ pub struct Tunnel {
     /// The connection that new local connections use.
     current: watch::Sender<Option<Connection>>,
     /// One permit for each further local connection.
-    places: Arc<Semaphore>,
+    slots: Arc<Semaphore>,
     _accepting: AbortOnDropHandle<()>,
 }
 
@@ -97,10 +97,10 @@ impl Tunnel {
             let listen = listener.local_addr().map_err(|error| TunnelError::Socket(error.to_string()))?;
             let endpoint = ClientEndpoint::bind(secret_key, &ticket).await?;
             let (current, used) = watch::channel(None);
-            let places = Arc::new(Semaphore::new(CONNECTIONS_MAX_COUNT));
-            let _accepting = AbortOnDropHandle::new(tokio::spawn(accept(listener, places.clone(), used)));
+            let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX_COUNT));
+            let _accepting = AbortOnDropHandle::new(tokio::spawn(accept(listener, slots.clone(), used)));
             let observed = Arc::new(ObservedAddresses::new(endpoint.iroh.clone()));
-            Ok(Self { endpoint, observed, ticket, listen, current, places, _accepting })
+            Ok(Self { endpoint, observed, ticket, listen, current, slots, _accepting })
         })
     }
 
@@ -108,7 +108,7 @@ impl Tunnel {
     pub fn run<'a>(
         &'a mut self,
         first_within: Duration,
-        tell: &'a mut dyn FnMut(TunnelEvent),
+        notify: &'a mut dyn FnMut(TunnelEvent),
     ) -> LocalBoxFuture<'a, TunnelError> {
         Box::pin(async move {
             let mut member = match self.find_first(first_within).await {
@@ -118,12 +118,12 @@ impl Tunnel {
             loop {
                 let addresses = self.addresses(&member);
                 self.current.send_replace(Some(member.connection.clone()));
-                self.learn_members(&member, tell);
-                tell(TunnelEvent::Connected(member.node_id));
+                self.learn_members(&member, notify);
+                notify(TunnelEvent::Connected(member.node_id));
                 let (endpoint, observed, hello) =
                     (self.endpoint.clone(), self.observed.clone(), self.hello());
                 let trouble = tokio::select! {
-                    trouble = self.await_trouble(&member, addresses, tell) => trouble,
+                    trouble = self.await_trouble(&member, addresses, notify) => trouble,
                     never = Box::pin(nat::learn_addresses(&endpoint, &observed, &member, &hello)) => match never {},
                 };
                 match trouble {
@@ -132,16 +132,16 @@ impl Tunnel {
                     }
                     // Such a member still answers stale reads, and says what is wrong.
                     trouble @ Trouble::NoLeader => {
-                        tell(TunnelEvent::Lost(member.node_id, trouble.to_string()));
+                        notify(TunnelEvent::Lost(member.node_id, trouble.to_string()));
                     }
                     trouble => {
                         self.current.send_replace(None);
-                        tell(TunnelEvent::Lost(member.node_id, trouble.to_string()));
+                        notify(TunnelEvent::Lost(member.node_id, trouble.to_string()));
                     }
                 }
                 let next = tokio::select! {
                     () = recovery(&member) => continue,
-                    next = self.find_better(&member, tell) => next,
+                    next = self.find_better(&member, notify) => next,
                 };
                 match next {
                     Ok(next) => leave(std::mem::replace(&mut member, next)),
@@ -160,13 +160,13 @@ impl Tunnel {
         &mut self,
         member: &Member,
         mut addresses: BTreeSet<SocketAddr>,
-        tell: &mut dyn FnMut(TunnelEvent),
+        notify: &mut dyn FnMut(TunnelEvent),
     ) -> Trouble {
         let mut moved_at = None::<Instant>;
         let mut report_at = Instant::now();
         loop {
-            if self.places.available_permits() == 0 && Instant::now() >= report_at {
-                tell(TunnelEvent::Full(CONNECTIONS_MAX_COUNT));
+            if self.slots.available_permits() == 0 && Instant::now() >= report_at {
+                notify(TunnelEvent::Full(CONNECTIONS_MAX_COUNT));
                 report_at = Instant::now() + FULL_REPORT_INTERVAL;
             }
             let before = std::mem::replace(&mut addresses, self.addresses(member));
@@ -174,9 +174,9 @@ impl Tunnel {
                 moved_at = Some(Instant::now());
             }
             match member.trouble() {
-                Some(Trouble::Silent) if moved_at.is_some_and(|at| at.elapsed() < MOVE_PATIENCE) => {}
+                Some(Trouble::Silent) if moved_at.is_some_and(|at| at.elapsed() < MOVE_GRACE_PERIOD) => {}
                 Some(trouble) => return trouble,
-                None => self.learn_members(member, tell),
+                None => self.learn_members(member, notify),
             }
             sleep(CHECK_INTERVAL).await;
         }
@@ -201,14 +201,14 @@ impl Tunnel {
     }
 
     /// Only a member with a leader is believed: another one may have been removed.
-    fn learn_members(&mut self, member: &Member, tell: &mut dyn FnMut(TunnelEvent)) {
+    fn learn_members(&mut self, member: &Member, notify: &mut dyn FnMut(TunnelEvent)) {
         let Some((cluster_id, members)) = member.cluster().filter(|_| member.trouble().is_none()) else {
             return;
         };
         if (Some(cluster_id), &members) != (self.ticket.cluster_id, &self.ticket.members) {
             self.endpoint.use_relays_of(&members);
             (self.ticket.cluster_id, self.ticket.members) = (Some(cluster_id), members);
-            tell(TunnelEvent::Members(ClientTicket { secret: None, ..self.ticket.clone() }));
+            notify(TunnelEvent::Members(ClientTicket { secret: None, ..self.ticket.clone() }));
         }
     }
 
@@ -231,11 +231,11 @@ impl Tunnel {
     async fn find_better(
         &self,
         used: &Member,
-        tell: &mut dyn FnMut(TunnelEvent),
+        notify: &mut dyn FnMut(TunnelEvent),
     ) -> Result<Member, TunnelError> {
         // Each set of refusals is told once, because a relay that comes and goes would repeat them. A node that has
         // joined another cluster meanwhile is reported too.
-        let mut told = Vec::new();
+        let mut reported = Vec::new();
         loop {
             let found = self.find(Some(used)).await;
             let answers = used.trouble() == Some(Trouble::NoLeader);
@@ -245,9 +245,9 @@ impl Tunnel {
             let report = (self.endpoint.relay_refusals(), has_met_other);
             match found {
                 Ok(next) if next.trouble().is_none() || !answers => return Ok(next),
-                Err(TunnelError::Unreachable(reasons)) if !answers && !told.contains(&report) => {
-                    tell(TunnelEvent::Unreachable(cause::append(reasons, &report.0)));
-                    told.push(report);
+                Err(TunnelError::Unreachable(reasons)) if !answers && !reported.contains(&report) => {
+                    notify(TunnelEvent::Unreachable(cause::append(reasons, &report.0)));
+                    reported.push(report);
                 }
                 Ok(_) | Err(TunnelError::Unreachable(_)) => {}
                 Err(error) => return Err(error),
@@ -332,17 +332,17 @@ fn leave(member: Member) {
 }
 
 /// Carries one local connection for each place. Further ones wait.
-async fn accept(listener: TcpListener, places: Arc<Semaphore>, current: watch::Receiver<Option<Connection>>) {
+async fn accept(listener: TcpListener, slots: Arc<Semaphore>, current: watch::Receiver<Option<Connection>>) {
     loop {
         let Ok((local, _)) = listener.accept().await else {
             sleep(Duration::from_millis(ACCEPT_RETRY_MS)).await;
             continue;
         };
-        let place = places.clone().acquire_owned().await.expect("nobody closes the semaphore");
+        let slot = slots.clone().acquire_owned().await.expect("nobody closes the semaphore");
         let current = current.clone();
         tokio::spawn(async move {
             carry(local, current).await;
-            drop(place);
+            drop(slot);
         });
     }
 }

@@ -92,13 +92,13 @@ impl Member {
                     }
                     Err(error) => return Err(broken(error)),
                 };
-            let (told, heard) = watch::channel(Heard {
+            let (heard_sender, heard) = watch::channel(Heard {
                 at: Instant::now(),
                 leader_at: has_leader.then(Instant::now),
                 cluster,
                 observed,
             });
-            let reader = AbortOnDropHandle::new(tokio::spawn(read_reports(reports, told)));
+            let reader = AbortOnDropHandle::new(tokio::spawn(read_reports(reports, heard_sender)));
             Ok(Self { node_id: peer.node_id, connection, heard, reader })
         };
         if let Ok(dialed) = tokio::time::timeout(Duration::from_millis(DIAL_TIMEOUT_MS), dialed).await {
@@ -148,11 +148,11 @@ impl Drop for Member {
 }
 
 /// QUIC's idle timeout limits the wait for a report.
-async fn read_reports(mut reports: RecvStream, told: watch::Sender<Heard>) {
+async fn read_reports(mut reports: RecvStream, heard_sender: watch::Sender<Heard>) {
     while let Ok(Some(len)) = next_len(&mut reports, REPORT_MAX_BYTES).await
         && let Ok(Report { has_leader, cluster, observed }) = read_rest(&mut reports, len).await
     {
-        told.send_modify(|heard| {
+        heard_sender.send_modify(|heard| {
             heard.at = Instant::now();
             heard.leader_at = has_leader.then_some(heard.at).or(heard.leader_at);
             heard.cluster = cluster.or(heard.cluster.take());

@@ -1,7 +1,8 @@
 //! A node's end of a tunnel.
 //!
 //! # Invariants
-//! - No stream of a client is served before its key is admitted, and nothing is written for a stranger without a valid ticket.
+//! - No stream of a client is served before its key is admitted, and nothing is written for an unknown key
+//!   without a valid ticket.
 //! - A key has one connection to a node. The connection ends within a report's interval after this node has applied a
 //!   revocation, or any other change of the client.
 
@@ -95,7 +96,7 @@ impl TunnelServer {
         metrics::counter!("aspen_transport_rejected_total").increment(1);
         let key = public_key(&connection.remote_id());
         if let End::Refused(error) = &end
-            && self.dialer.endpoint.stranger_log.is_worth_a_line(key)
+            && self.dialer.endpoint.rejection_log.should_log(key)
         {
             tracing::warn!(%key, "rejected a client: {error}");
         }
@@ -183,7 +184,7 @@ impl TunnelServer {
     async fn report(&self, connection: &Connection, mut reports: SendStream, service: &Services) {
         // Reports overtake bulk, so that a busy tunnel does not look dead.
         reports.set_priority(1).ok();
-        let mut told = None;
+        let mut reported = None;
         loop {
             let cluster = self
                 .dialer
@@ -193,13 +194,13 @@ impl TunnelServer {
                 .map(|id| (id, self.dialer.endpoint.some_members(MEMBERS_MAX_COUNT)));
             let report = Report {
                 has_leader: service.replica.has_leader(),
-                cluster: cluster.clone().filter(|_| cluster != told),
+                cluster: cluster.clone().filter(|_| cluster != reported),
                 observed: observe(connection).map(|(addr, _)| addr),
             };
             if write_message(&mut reports, &report).await.is_err() {
                 return;
             }
-            told = cluster;
+            reported = cluster;
             tokio::time::sleep(Duration::from_millis(REPORT_INTERVAL_MS)).await;
         }
     }

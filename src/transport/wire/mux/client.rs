@@ -27,12 +27,12 @@ pub(crate) const PIPELINE_DEPTH: usize = 16;
 
 /// Sends the requests of many tasks to one node. It lives as long as its connection, or until the last clone of it is dropped.
 #[derive(Debug)]
-pub(crate) struct Line<Q, A> {
+pub(crate) struct RequestStream<Q, A> {
     node_id: NodeId,
     requests: mpsc::Sender<Queued<Q, A>>,
 }
 
-impl<Q, A> Clone for Line<Q, A> {
+impl<Q, A> Clone for RequestStream<Q, A> {
     fn clone(&self) -> Self {
         Self { node_id: self.node_id, requests: self.requests.clone() }
     }
@@ -47,7 +47,7 @@ struct Queued<Q, A> {
 /// A stream's two directions.
 type Opened<Q, A> = (wire::Sender<Numbered<Q>>, wire::Receiver<Numbered<A>>);
 
-impl<Q: RpcMessage + Payload, A: RpcMessage> Line<Q, A> {
+impl<Q: RpcMessage + Payload, A: RpcMessage> RequestStream<Q, A> {
     /// Takes requests for a stream to a node while it is still being opened. While the stream is blocked, twice `queued_max_count`
     /// requests can stay in memory after their callers have gone.
     pub(crate) fn open(
@@ -68,7 +68,7 @@ impl<Q: RpcMessage + Payload, A: RpcMessage> Line<Q, A> {
     pub(crate) async fn ask(&self, request: Q, until: Instant) -> Result<A, ForwardError> {
         let (answer, answered) = oneshot::channel();
         match tokio::time::timeout_at(until, self.requests.reserve()).await {
-            Ok(Ok(place)) => place.send(Queued { request, answer }),
+            Ok(Ok(permit)) => permit.send(Queued { request, answer }),
             Ok(Err(_)) => return Err(self.unreachable("the connection ended")),
             Err(_) => return Err(self.unreachable("requests before this one still wait to be sent")),
         }
@@ -139,9 +139,9 @@ async fn send_all<Q: RpcMessage + Payload, A>(
             }
             let mut bytes = 0;
             let fits = |queued: &&Queued<Q, A>| {
-                let has_room = bytes < FORWARD_BATCH_MAX_BYTES;
+                let has_capacity = bytes < FORWARD_BATCH_MAX_BYTES;
                 bytes += queued.request.payload_bytes();
-                has_room
+                has_capacity
             };
             let count = taken.iter().take_while(fits).count();
             let batch = taken.drain(..count).map(|Queued { request, answer }| {

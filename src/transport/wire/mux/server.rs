@@ -38,9 +38,10 @@ pub(crate) async fn serve<Q: Payload, A: RpcMessage + Payload, F: Future<Output 
     let mut running = FuturesUnordered::new();
     let mut has_ended = false;
     loop {
-        let has_room = running.len() < running_max_count && running_bytes.load(Relaxed) < running_max_bytes;
+        let has_capacity =
+            running.len() < running_max_count && running_bytes.load(Relaxed) < running_max_bytes;
         tokio::select! {
-            message = messages.next(), if !has_ended && has_room => {
+            message = messages.next(), if !has_ended && has_capacity => {
                 has_ended = message.is_none();
                 for (number, request) in message.into_iter().flat_map(|message| message.0) {
                     let bytes = request.payload_bytes() + REQUEST_OVERHEAD_BYTES;

@@ -63,12 +63,12 @@ async fn receive_all(
     handlers: &Handlers,
     check: &mut LeaderCheck,
     header: InstallSnapshot,
-    pieces: &mut mpsc::Receiver<Bytes>,
+    chunks: &mut mpsc::Receiver<Bytes>,
 ) -> SnapshotReply {
     check.snapshot(header.vote, &header.meta).await.map_err(|withheld| withheld.to_string())?;
-    ensure_room(handlers, header.len, 0).await?;
+    ensure_disk_space(handlers, header.len, 0).await?;
     let incoming = handlers.inbox.begin().await.map_err(|error| error.to_string())?;
-    install(handlers, Length::Exactly(header.len), header, pieces, incoming).await
+    install(handlers, Length::Exactly(header.len), header, chunks, incoming).await
 }
 
 /// Answers an offer. A snapshot that still grows has no checksum.
@@ -78,7 +78,7 @@ async fn receive_rest(
     header: InstallSnapshot,
     checksum: Option<u32>,
     answers: &mpsc::Sender<OfferAnswer>,
-    pieces: &mut mpsc::Receiver<Bytes>,
+    chunks: &mut mpsc::Receiver<Bytes>,
 ) -> SnapshotReply {
     check.snapshot(header.vote, &header.meta).await.map_err(|withheld| withheld.to_string())?;
     let bytes = header.len;
@@ -90,12 +90,12 @@ async fn receive_rest(
         Resumed::Complete(snapshot) => {
             let snapshot = Snapshot { meta: header.meta, snapshot };
             let intact = handlers.reader.check_snapshot(&snapshot).await;
-            intact.map_err(|damage| format!("this node's copy of it is corrupt: {damage}"))?;
+            intact.map_err(|corruption| format!("this node's copy of it is corrupt: {corruption}"))?;
             return pass_to_raft(handlers, header.vote, snapshot).await;
         }
     };
     let offset = incoming.received_bytes();
-    if let Err(reason) = ensure_room(handlers, bytes, offset).await {
+    if let Err(reason) = ensure_disk_space(handlers, bytes, offset).await {
         incoming.discard();
         return Err(reason);
     }
@@ -106,33 +106,33 @@ async fn receive_rest(
         tracing::info!(offset, bytes, "resuming a snapshot at {} of {length}", ByteSize(offset));
     }
     answers.send(OfferAnswer::SendFrom(offset)).await.map_err(|error| error.to_string())?;
-    install(handlers, length, header, pieces, incoming).await
+    install(handlers, length, header, chunks, incoming).await
 }
 
 /// Refuses a snapshot of `len` bytes, of which `received` are on the disk already, if the rest does not fit.
-async fn ensure_room(handlers: &Handlers, len: u64, received: u64) -> Result<(), String> {
+async fn ensure_disk_space(handlers: &Handlers, len: u64, received: u64) -> Result<(), String> {
     let needed = len.saturating_mul(DISK_BYTES_PER_SNAPSHOT_BYTE) - received;
-    handlers.disk.space_for_snapshot(needed).await.map_err(|no_room| {
+    handlers.disk.space_for_snapshot(needed).await.map_err(|no_space| {
         format!(
             "not enough disk space: it needs up to {}, {} are free, and {} are reserved",
             ByteSize(needed),
-            ByteSize(no_room.free_bytes),
-            ByteSize(no_room.kept_bytes)
+            ByteSize(no_space.free_bytes),
+            ByteSize(no_space.kept_bytes)
         )
     })
 }
 
-fn arriving(pieces: &mut mpsc::Receiver<Bytes>) -> impl Stream<Item = Result<Bytes, String>> {
+fn arriving(chunks: &mut mpsc::Receiver<Bytes>) -> impl Stream<Item = Result<Bytes, String>> {
     let stall = Duration::from_millis(WIRE_SNAPSHOT_PIECE_TIMEOUT_MS);
-    futures::stream::unfold(pieces, move |pieces| async move {
-        let piece = tokio::time::timeout(stall, pieces.recv()).await;
-        let piece = match piece {
-            Ok(piece) => piece
+    futures::stream::unfold(chunks, move |chunks| async move {
+        let chunk = tokio::time::timeout(stall, chunks.recv()).await;
+        let chunk = match chunk {
+            Ok(chunk) => chunk
                 .map_err(|error| format!("the transfer broke off ({error}), and the leader will try again"))
                 .transpose()?,
             Err(_) => Err("the leader stopped sending".to_owned()),
         };
-        Some((piece, pieces))
+        Some((chunk, chunks))
     })
 }
 
@@ -140,12 +140,12 @@ async fn install(
     handlers: &Handlers,
     length: Length,
     InstallSnapshot { vote, meta, .. }: InstallSnapshot,
-    pieces: &mut mpsc::Receiver<Bytes>,
+    chunks: &mut mpsc::Receiver<Bytes>,
     mut incoming: IncomingSnapshot,
 ) -> SnapshotReply {
     let preparation = handlers.reader.prepare_install(&incoming);
     if let Err(reason) =
-        take_in(length, arriving(pieces), &mut incoming, |bytes| preparation.step(bytes)).await
+        receive_chunks(length, arriving(chunks), &mut incoming, |bytes| preparation.step(bytes)).await
     {
         // The next transfer waits for `incoming`, and then needs the database's space.
         preparation.end().await;
@@ -171,25 +171,25 @@ async fn pass_to_raft(handlers: &Handlers, vote: Vote, snapshot: Snapshot) -> Sn
 
 /// Writes the missing chunks of a snapshot to `incoming`. After each step it calls `build` with the number of bytes
 /// received so far. The sender waits while `build` runs.
-pub(crate) async fn take_in<F: Future<Output = io::Result<()>>>(
+pub(crate) async fn receive_chunks<F: Future<Output = io::Result<()>>>(
     length: Length,
-    pieces: impl Stream<Item = Result<Bytes, String>>,
+    chunks: impl Stream<Item = Result<Bytes, String>>,
     incoming: &mut IncomingSnapshot,
     build: impl Fn(u64) -> F,
 ) -> Result<(), String> {
-    let (mut pieces, len) = (std::pin::pin!(pieces), length.max_bytes());
-    while let Some(piece) = pieces.try_next().await? {
-        if piece.is_empty() {
+    let (mut chunks, len) = (std::pin::pin!(chunks), length.max_bytes());
+    while let Some(chunk) = chunks.try_next().await? {
+        if chunk.is_empty() {
             match length {
                 Length::AtMost(_) => return Ok(()),
                 Length::Exactly(_) => continue,
             }
         }
-        if incoming.received_bytes() + piece.len() as u64 > len {
+        if incoming.received_bytes() + chunk.len() as u64 > len {
             return Err(format!("more bytes than the {len} that were announced"));
         }
-        metrics::counter!("aspen_snapshot_received_bytes_total").increment(piece.len() as u64);
-        incoming.write(piece).await.map_err(|error| error.to_string())?;
+        metrics::counter!("aspen_snapshot_received_bytes_total").increment(chunk.len() as u64);
+        incoming.write(chunk).await.map_err(|error| error.to_string())?;
         if incoming.has_ended_step()
             && let Err(error) = build(incoming.received_bytes()).await
         {
