@@ -36,7 +36,7 @@ fn network(ip: Ipv6Addr) -> Ipv6Addr {
 /// A fixed number of connection slots, with a separate limit for each source.
 #[derive(Debug)]
 pub struct ConnectionLimit {
-    room: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     max: usize,
     of_source_max: usize,
     taken: Arc<Taken>,
@@ -46,7 +46,7 @@ pub struct ConnectionLimit {
 type Taken = Mutex<HashMap<Source, usize>>;
 
 /// A permit for one more connection, which is not yet counted against a source.
-pub type Room = OwnedSemaphorePermit;
+pub type Permit = OwnedSemaphorePermit;
 
 /// A slot that one source holds. Dropping it frees the slot.
 #[derive(Debug)]
@@ -54,34 +54,34 @@ pub struct Place {
     source: Source,
     taken: Arc<Taken>,
     // The permit is released only after `drop` has lowered the source's count.
-    _room: Room,
+    _permit: Permit,
 }
 
 impl ConnectionLimit {
     /// Allows `max` connections in total, and `of_source_max` of them from one source.
     pub fn new(max: usize, of_source_max: usize) -> Self {
-        Self { room: Arc::new(Semaphore::new(max)), max, of_source_max, taken: Arc::default() }
+        Self { permits: Arc::new(Semaphore::new(max)), max, of_source_max, taken: Arc::default() }
     }
 
     /// Whether at least half of all slots are taken, or this source holds at least half of its limit.
     pub fn are_half_taken(&self, source: Source) -> bool {
         let of_source = lock(&self.taken).get(&source).copied().unwrap_or(0);
-        self.room.available_permits() * 2 <= self.max || of_source * 2 >= self.of_source_max
+        self.permits.available_permits() * 2 <= self.max || of_source * 2 >= self.of_source_max
     }
 
-    /// Whether `place` was taken from this limit, and not from another one.
-    pub fn contains(&self, place: &Place) -> bool {
-        Arc::ptr_eq(&self.taken, &place.taken)
+    /// Whether `slot` was taken from this limit, and not from another one.
+    pub fn contains(&self, slot: &Place) -> bool {
+        Arc::ptr_eq(&self.taken, &slot.taken)
     }
 
     /// Waits until a slot is free, and returns the permit for it.
-    pub async fn room(&self) -> Room {
-        self.room.clone().acquire_owned().await.expect("the semaphore is never closed")
+    pub async fn room(&self) -> Permit {
+        self.permits.clone().acquire_owned().await.expect("the semaphore is never closed")
     }
 
     /// Returns a permit if a slot is free now.
-    pub fn free_room(&self) -> Option<Room> {
-        self.room.clone().try_acquire_owned().ok()
+    pub fn free_room(&self) -> Option<Permit> {
+        self.permits.clone().try_acquire_owned().ok()
     }
 
     /// Takes a slot, unless all slots are taken or this source has reached its limit.
@@ -90,7 +90,7 @@ impl ConnectionLimit {
     }
 
     /// Turns a permit into a slot of this source, unless the source has reached its limit.
-    pub fn take_in(&self, room: Room, source: Source) -> Option<Place> {
+    pub fn take_in(&self, permit: Permit, source: Source) -> Option<Place> {
         let mut taken = lock(&self.taken);
         let of_source = taken.get(&source).copied().unwrap_or(0);
         if of_source >= self.of_source_max {
@@ -98,7 +98,7 @@ impl ConnectionLimit {
         }
         taken.insert(source, of_source + 1);
         drop(taken);
-        Some(Place { source, taken: self.taken.clone(), _room: room })
+        Some(Place { source, taken: self.taken.clone(), _permit: permit })
     }
 }
 
@@ -134,30 +134,30 @@ mod tests {
     }
 
     #[test]
-    fn one_source_takes_its_part_and_leaves_the_rest_to_others() {
-        let places = ConnectionLimit::new(4, 3);
-        let mut first: Vec<Place> = (0..3).map(|_| places.take(source(1)).unwrap()).collect();
-        assert!(places.take(source(1)).is_none());
-        let other = places.take(source(2)).unwrap();
-        assert!(places.take(source(3)).is_none(), "there are four");
-        assert!(places.room().now_or_never().is_none());
+    fn one_source_takes_its_share_and_leaves_the_rest_to_others() {
+        let limit = ConnectionLimit::new(4, 3);
+        let mut first: Vec<Place> = (0..3).map(|_| limit.take(source(1)).unwrap()).collect();
+        assert!(limit.take(source(1)).is_none());
+        let other = limit.take(source(2)).unwrap();
+        assert!(limit.take(source(3)).is_none(), "there are four");
+        assert!(limit.room().now_or_never().is_none());
 
         drop(first.pop());
-        assert!(places.room().now_or_never().is_some());
-        drop(places.take(source(3)).unwrap());
+        assert!(limit.room().now_or_never().is_some());
+        drop(limit.take(source(3)).unwrap());
         drop((first, other));
-        assert!(lock(&places.taken).is_empty(), "nothing is kept of those who have left");
+        assert!(lock(&limit.taken).is_empty(), "nothing is kept of those who have left");
     }
 
     #[test]
     fn they_are_half_taken_for_the_source_that_has_half_of_its_own_and_for_all_once_half_are_gone() {
-        let places = ConnectionLimit::new(8, 4);
-        let mut held = vec![places.take(source(1)).unwrap()];
-        assert!(!places.are_half_taken(source(1)));
-        held.push(places.take(source(1)).unwrap());
-        assert!(places.are_half_taken(source(1)));
-        assert!(!places.are_half_taken(source(2)));
-        held.extend([places.take(source(2)).unwrap(), places.take(source(3)).unwrap()]);
-        assert!(places.are_half_taken(source(4)));
+        let limit = ConnectionLimit::new(8, 4);
+        let mut held = vec![limit.take(source(1)).unwrap()];
+        assert!(!limit.are_half_taken(source(1)));
+        held.push(limit.take(source(1)).unwrap());
+        assert!(limit.are_half_taken(source(1)));
+        assert!(!limit.are_half_taken(source(2)));
+        held.extend([limit.take(source(2)).unwrap(), limit.take(source(3)).unwrap()]);
+        assert!(limit.are_half_taken(source(4)));
     }
 }
