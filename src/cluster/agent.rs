@@ -81,9 +81,9 @@ pub trait Host: Send + Sync + 'static {
     /// The node's load during the last minutes.
     fn activity(&self) -> Activity;
 
-    /// Measures the load of the node's clients for the duration in `form`. Returns `None` if too many
+    /// Measures the load of the node's clients for the duration in `request`. Returns `None` if too many
     /// measurements are in progress.
-    async fn measure_load(&self, form: TopForm) -> Option<TopReplyForm>;
+    async fn measure_load(&self, request: TopForm) -> Option<TopReplyForm>;
 
     /// The files in the data directory, as a JSON array.
     ///

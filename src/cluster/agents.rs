@@ -208,14 +208,14 @@ impl NodeAgents for Agents {
         join_all(self.cluster.status().members.into_iter().map(|member| exchange(member.node_id))).await;
     }
 
-    async fn measure_load(&self, form: &TopForm) -> Vec<(NodeId, Option<TopReplyForm>)> {
-        let timeout = form.duration() + timeout_of(&AgentRequest::Activity);
+    async fn measure_load(&self, request: &TopForm) -> Vec<(NodeId, Option<TopReplyForm>)> {
+        let timeout = request.duration() + timeout_of(&AgentRequest::Activity);
         let measure = |node_id| async move {
             // A build that does not support cluster version 5 would drop the call without an answer.
             let knows_call = node_id == self.actors.own.node_id()
                 || self.actors.dialer.version_supported_by(node_id) >= Some(ClusterVersion::FIFTH);
             match self.actors.control_actor_of(node_id).filter(|_| knows_call) {
-                Some(actor) => (node_id, actor.measure_load(form.clone(), timeout).await),
+                Some(actor) => (node_id, actor.measure_load(request.clone(), timeout).await),
                 None => (node_id, None),
             }
         };

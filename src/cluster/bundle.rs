@@ -12,11 +12,11 @@ use serde_json::{Value, json};
 use super::agent::Agent;
 use super::report;
 
-/// Collects a bundle within the timeout `bound`. Only the list of files needs the disk, and that list is left
+/// Collects a bundle within `timeout`. Only the list of files needs the disk, and that list is left
 /// out if the disk hangs.
-pub(crate) async fn of(parts: &Agent, bound: Duration) -> Value {
-    let host = &parts.host;
-    let mut report = report::of(parts);
+pub(crate) async fn of(agent: &Agent, timeout: Duration) -> Value {
+    let host = &agent.host;
+    let mut report = report::of(agent);
     if let Some(declaration) = report.vitals.as_mut().and_then(|vitals| vitals.declaration.as_mut()) {
         // Remove the check value of the secret: a bundle is passed on to people who do not administer the
         // cluster.
@@ -25,16 +25,16 @@ pub(crate) async fn of(parts: &Agent, bound: Duration) -> Value {
     let mut bundle = json!({
         "collected_at_ms": now_ms(),
         "version": env!("CARGO_PKG_VERSION"),
-        "node_id": parts.node_id(),
+        "node_id": agent.node_id(),
         "report": report,
-        "cluster": parts.cluster.status(),
+        "cluster": agent.cluster.status(),
         "settings": host.settings(),
         "files": null,
         "recent_problems": host.recent_problems(),
         "metrics": host.metrics(),
-        "iroh_metrics": parts.dialer.endpoint.metrics_text().unwrap_or_default(),
+        "iroh_metrics": agent.dialer.endpoint.metrics_text().unwrap_or_default(),
     });
-    match host.files(bound).await {
+    match host.files(timeout).await {
         Ok(files) => bundle["files"] = files,
         Err(reason) => bundle["files_missing_because"] = reason.into(),
     }

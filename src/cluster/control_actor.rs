@@ -55,9 +55,9 @@ pub trait ControlHandler: Send + Sync + 'static {
     /// Stores and returns the later of two reports on a backup chain: the caller's and this node's.
     fn chain(&self, report: Option<ChainReport>) -> Option<ChainReport>;
 
-    /// Measures the load of the node's clients for the duration in `form`. Returns `None` if too many
+    /// Measures the load of the node's clients for the duration in `request`. Returns `None` if too many
     /// measurements are in progress.
-    async fn measure_load(&self, form: TopForm) -> Option<TopReplyForm>;
+    async fn measure_load(&self, request: TopForm) -> Option<TopReplyForm>;
 }
 
 /// The control actor of this node or of another member.
@@ -194,8 +194,8 @@ impl ControlRef {
     }
 
     /// Asks the member to measure its load. Returns `None` if it has sent no result, for whatever reason.
-    pub(crate) async fn measure_load(&self, form: TopForm, timeout: Duration) -> Option<TopReplyForm> {
-        self.call(|reply| ControlMessage::Top(Json::new(form), reply), timeout).await.ok()?
+    pub(crate) async fn measure_load(&self, request: TopForm, timeout: Duration) -> Option<TopReplyForm> {
+        self.call(|reply| ControlMessage::Top(Json::new(request), reply), timeout).await.ok()?
     }
 
     async fn call<T: Send + 'static>(
@@ -290,8 +290,8 @@ impl Actor for ControlActor {
             ControlMessage::Chain(Json(report), reply) => {
                 state.spawn(reply, async move { handler.chain(report.ok().flatten()) });
             }
-            ControlMessage::Top(Json(form), reply) => {
-                state.spawn(reply, async move { handler.measure_load(form.ok()?).await });
+            ControlMessage::Top(Json(request), reply) => {
+                state.spawn(reply, async move { handler.measure_load(request.ok()?).await });
             }
             ControlMessage::Init(reply) => {
                 tracing::info!("the control actor takes a call from node {node_id}: init");

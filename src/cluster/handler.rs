@@ -44,22 +44,22 @@ const _: () = assert!(AGENT_SLOW_CALL_TIMEOUT_MS < limits::HTTP_REQUEST_TIMEOUT_
 #[async_trait]
 impl ControlHandler for Agent {
     async fn operate(&self, request: AgentRequest) -> AgentAnswer {
-        let bound = timeout_of(&request).saturating_sub(Duration::from_millis(AGENT_ANSWER_MARGIN_MS));
+        let timeout = timeout_of(&request).saturating_sub(Duration::from_millis(AGENT_ANSWER_MARGIN_MS));
         match request {
             AgentRequest::Report => Ok(AgentReply::Report(Box::new(report::of(self)))),
             AgentRequest::Activity => Ok(AgentReply::Activity(self.host.activity())),
-            AgentRequest::Snapshot => operations::snapshot(self, bound).await.map(AgentReply::Snapshot),
+            AgentRequest::Snapshot => operations::snapshot(self, timeout).await.map(AgentReply::Snapshot),
             AgentRequest::CompactFiles => {
-                operations::compact_files(self, bound).await.map(AgentReply::CompactFiles)
+                operations::compact_files(self, timeout).await.map(AgentReply::CompactFiles)
             }
-            AgentRequest::Elect => operations::elect(self, bound).await.map(AgentReply::Elect),
+            AgentRequest::Elect => operations::elect(self, timeout).await.map(AgentReply::Elect),
             AgentRequest::TransferLeader { to } => {
-                operations::transfer_leader(self, to, bound).await.map(AgentReply::TransferLeader)
+                operations::transfer_leader(self, to, timeout).await.map(AgentReply::TransferLeader)
             }
             AgentRequest::SetLogFilter { filter } => {
                 operations::set_log_filter(self, filter.as_deref()).map(AgentReply::SetLogFilter)
             }
-            AgentRequest::SupportBundle => Ok(AgentReply::SupportBundle(bundle::of(self, bound).await)),
+            AgentRequest::SupportBundle => Ok(AgentReply::SupportBundle(bundle::of(self, timeout).await)),
         }
     }
 
@@ -80,8 +80,8 @@ impl ControlHandler for Agent {
         self.service.replica.chain.last()
     }
 
-    async fn measure_load(&self, form: TopForm) -> Option<TopReplyForm> {
-        self.host.measure_load(form).await
+    async fn measure_load(&self, request: TopForm) -> Option<TopReplyForm> {
+        self.host.measure_load(request).await
     }
 
     async fn init(&self) -> Result<ClusterStatus, ClusterError> {

@@ -16,73 +16,76 @@ use super::agent::Agent;
 pub(crate) const AGENT_ELECTION_WAIT_MS: u64 = 2_000;
 
 /// Makes a snapshot that includes all entries applied so far.
-pub(crate) async fn snapshot(parts: &Agent, bound: Duration) -> Result<SnapshotMade, AgentError> {
+pub(crate) async fn snapshot(agent: &Agent, timeout: Duration) -> Result<SnapshotMade, AgentError> {
     const WHAT: &str = "a snapshot";
-    let node_id = parts.node_id();
-    let applied = observe::metrics(&parts.raft).last_applied.map(|log_id| log_id.index());
+    let node_id = agent.node_id();
+    let applied = observe::metrics(&agent.raft).last_applied.map(|log_id| log_id.index());
     let making = async {
         // Check the disk space first, because Raft would defer the snapshot without reporting why.
-        parts.reader.ensure_space_for_snapshot().await.map_err(|full| failed(node_id, WHAT, full))?;
+        agent.reader.ensure_space_for_snapshot().await.map_err(|full| failed(node_id, WHAT, full))?;
         let made =
-            snapshot_up_to(&parts.raft, applied).await.map_err(|fatal| failed(node_id, WHAT, fatal))?;
-        parts.reader.write_snapshot_if_missing().await.map_err(|error| failed(node_id, WHAT, error))?;
+            snapshot_up_to(&agent.raft, applied).await.map_err(|fatal| failed(node_id, WHAT, fatal))?;
+        agent.reader.write_snapshot_if_missing().await.map_err(|error| failed(node_id, WHAT, error))?;
         Ok::<_, AgentError>(made)
     };
-    let made = tokio::time::timeout(bound, making).await.map_err(|_| not_done(node_id, WHAT, bound))?;
+    let made = tokio::time::timeout(timeout, making).await.map_err(|_| not_done(node_id, WHAT, timeout))?;
     Ok(SnapshotMade { node_id, snapshot_index: made? })
 }
 
 /// Defragments the state, by copying it into a file without free pages.
-pub(crate) async fn compact_files(parts: &Agent, bound: Duration) -> Result<FilesCompacted, AgentError> {
+pub(crate) async fn compact_files(agent: &Agent, timeout: Duration) -> Result<FilesCompacted, AgentError> {
     const WHAT: &str = "defragmentation";
-    let node_id = parts.node_id();
-    let reader = parts.reader.clone();
+    let node_id = agent.node_id();
+    let reader = agent.reader.clone();
     // The defragmentation continues after a timeout, and another one is refused until it has finished.
-    let shrinking = tokio::task::spawn_blocking(move || reader.defragment());
-    let shrunk = tokio::time::timeout(bound, shrinking).await.map_err(|_| not_done(node_id, WHAT, bound))?;
-    let shrunk = shrunk.map_err(|panic| failed(node_id, WHAT, panic))?;
-    match shrunk.map_err(|error| failed(node_id, WHAT, error))? {
-        Some(shrunk) => {
-            Ok(FilesCompacted { node_id, before_bytes: shrunk.before_bytes, after_bytes: shrunk.after_bytes })
-        }
+    let defragmenting = tokio::task::spawn_blocking(move || reader.defragment());
+    let defragmented =
+        tokio::time::timeout(timeout, defragmenting).await.map_err(|_| not_done(node_id, WHAT, timeout))?;
+    let defragmented = defragmented.map_err(|panic| failed(node_id, WHAT, panic))?;
+    match defragmented.map_err(|error| failed(node_id, WHAT, error))? {
+        Some(defragmented) => Ok(FilesCompacted {
+            node_id,
+            before_bytes: defragmented.before_bytes,
+            after_bytes: defragmented.after_bytes,
+        }),
         None => Err(failed(node_id, WHAT, "its state is in memory and has no file")),
     }
 }
 
 /// Makes the node campaign. It begins with a pre-vote, so a leader that a majority still hears from stays the
 /// leader.
-pub(crate) async fn elect(parts: &Agent, bound: Duration) -> Result<Election, AgentError> {
-    let node_id = parts.node_id();
-    let stage = parts.dialer.guard().stage();
+pub(crate) async fn elect(agent: &Agent, timeout: Duration) -> Result<Election, AgentError> {
+    let node_id = agent.node_id();
+    let stage = agent.dialer.guard().stage();
     if stage != Stage::Member {
         let reason = format!("it may not campaign while its state is {}; see `aspen status`", stage.name());
         return Err(failed(node_id, "an election", reason));
     }
-    let begun = parts.raft.trigger().elect(true).await;
+    let begun = agent.raft.trigger().elect(true).await;
     begun.map_err(|fatal| failed(node_id, "an election", fatal))?;
     // The node wins within the time of one election or not at all, so a longer wait is useless.
-    let bound = bound.min(Duration::from_millis(AGENT_ELECTION_WAIT_MS));
-    let wait = parts.raft.wait(Some(bound));
+    let timeout = timeout.min(Duration::from_millis(AGENT_ELECTION_WAIT_MS));
+    let wait = agent.raft.wait(Some(timeout));
     let won = wait.metrics(|metrics| metrics.current_leader == Some(node_id), "the node leads").await;
-    Ok(outcome(node_id, &won.unwrap_or_else(|_| observe::metrics(&parts.raft))))
+    Ok(outcome(node_id, &won.unwrap_or_else(|_| observe::metrics(&agent.raft))))
 }
 
 /// Transfers the leadership to `to`, or to a voter that the leader chooses if `to` is `None`.
 pub(crate) async fn transfer_leader(
-    parts: &Agent,
+    agent: &Agent,
     to: Option<NodeId>,
-    bound: Duration,
+    timeout: Duration,
 ) -> Result<Election, AgentError> {
     const WHAT: &str = "a leadership transfer";
-    let node_id = parts.node_id();
-    let metrics = observe::metrics(&parts.raft);
+    let node_id = agent.node_id();
+    let metrics = observe::metrics(&agent.raft);
     if metrics.state != ServerState::Leader {
         return Err(AgentError::NotLeading { node_id, leader: metrics.current_leader });
     }
-    let handed_over = tokio::time::timeout(bound, parts.service.transfer.transfer(to)).await;
-    match handed_over.map_err(|_| not_done(node_id, WHAT, bound))? {
+    let transferred = tokio::time::timeout(timeout, agent.service.transfer.transfer(to)).await;
+    match transferred.map_err(|_| not_done(node_id, WHAT, timeout))? {
         Ok(leader) => {
-            let outcome = outcome(node_id, &observe::metrics(&parts.raft));
+            let outcome = outcome(node_id, &observe::metrics(&agent.raft));
             Ok(Election { leader: Some(leader), ..outcome })
         }
         Err(ClusterError::UnknownNode { node_id: to }) => Err(AgentError::NotAVoter { node_id, to }),
@@ -94,13 +97,13 @@ pub(crate) async fn transfer_leader(
 }
 
 /// Sets the log filter, or restores the configured one if `filter` is `None`.
-pub(crate) fn set_log_filter(parts: &Agent, filter: Option<&str>) -> Result<LogFilterSet, AgentError> {
-    let node_id = parts.node_id();
+pub(crate) fn set_log_filter(agent: &Agent, filter: Option<&str>) -> Result<LogFilterSet, AgentError> {
+    let node_id = agent.node_id();
     let refused = |reason: String| {
         let filter = filter.unwrap_or_default().chars().take(80).collect();
         AgentError::BadLogFilter { filter, reason }
     };
-    let (filter, before) = parts.host.set_log_filter(filter).map_err(refused)?;
+    let (filter, before) = agent.host.set_log_filter(filter).map_err(refused)?;
     Ok(LogFilterSet { node_id, filter, before })
 }
 
@@ -112,7 +115,7 @@ fn failed(node_id: NodeId, what: &str, reason: impl std::fmt::Display) -> AgentE
     AgentError::Failed { node_id, what: what.to_owned(), reason: reason.to_string() }
 }
 
-fn not_done(node_id: NodeId, what: &str, bound: Duration) -> AgentError {
-    let waited_ms = u64::try_from(bound.as_millis()).unwrap_or(u64::MAX);
+fn not_done(node_id: NodeId, what: &str, timeout: Duration) -> AgentError {
+    let waited_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
     AgentError::NotDone { node_id, what: what.to_owned(), waited_ms }
 }

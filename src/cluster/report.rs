@@ -8,24 +8,24 @@ use aspen_service::doctor;
 use super::agent::Agent;
 use aspen_transport::{Dialer, PeerConnection};
 
-pub(crate) fn of(parts: &Agent) -> NodeReport {
-    let status = parts.cluster.status();
+pub(crate) fn of(agent: &Agent) -> NodeReport {
+    let status = agent.cluster.status();
     let mut report = NodeReport {
-        uptime_s: parts.started.elapsed().as_secs(),
-        state_bytes: Some(parts.reader.last_file_bytes()),
-        log_filter: parts.host.log_filter(),
-        peers: paths(&parts.dialer),
-        client_urls: parts.client_urls.clone(),
+        uptime_s: agent.started.elapsed().as_secs(),
+        state_bytes: Some(agent.reader.last_file_bytes()),
+        log_filter: agent.host.log_filter(),
+        peers: paths(&agent.dialer),
+        client_urls: agent.client_urls.clone(),
         vitals: Some(NodeVitals {
-            leader_priority: parts.host.leader_priority(),
-            is_stopping: parts.host.is_stopping(),
-            restart: parts.host.restart_turn(),
-            serve_relay: parts.serve_relay.clone(),
+            leader_priority: agent.host.leader_priority(),
+            is_stopping: agent.host.is_stopping(),
+            restart: agent.host.restart_turn(),
+            serve_relay: agent.serve_relay.clone(),
             clock_ms: now_ms(),
-            fsync_us: parts.disk.syncs().log_average_us(),
-            lag_ms: parts.service.replica.lag().as_millis().try_into().unwrap_or(u64::MAX),
-            declaration: Some(parts.service.replica.declarations.own()),
-            findings: [parts.service.replica.findings.all(), parts.hashes.findings(&status.members)].concat(),
+            fsync_us: agent.disk.syncs().log_average_us(),
+            lag_ms: agent.service.replica.lag().as_millis().try_into().unwrap_or(u64::MAX),
+            declaration: Some(agent.service.replica.declarations.own()),
+            findings: [agent.service.replica.findings.all(), agent.hashes.findings(&status.members)].concat(),
         }),
         ..doctor::report_of(status)
     };

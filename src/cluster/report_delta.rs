@@ -45,10 +45,10 @@ impl Delta {
     pub(crate) fn apply(self, base: &mut Option<Base>) -> Option<String> {
         *base = self.0.or(base.take());
         let (mut edits, mut text) = (self.1.into_iter().peekable(), String::new());
-        for (index, piece) in (0..).zip(base.as_ref()?.text.split(',')) {
+        for (index, chunk) in (0..).zip(base.as_ref()?.text.split(',')) {
             match edits.next_if(|(at, ..)| *at == index) {
-                Some((_, kept, end)) => text.extend([piece.get(..usize::try_from(kept).ok()?)?, &end, ","]),
-                None => text.extend([piece, ","]),
+                Some((_, kept, end)) => text.extend([chunk.get(..usize::try_from(kept).ok()?)?, &end, ","]),
+                None => text.extend([chunk, ","]),
             }
         }
         text.pop();
@@ -80,16 +80,16 @@ impl Encoder {
 
 /// Returns the edits that turn `base` into `text`, or `None` if the two have different numbers of chunks.
 fn edits(base: &str, text: &str) -> Option<Vec<Edit>> {
-    let (mut old_pieces, mut edits) = (base.split(','), Vec::new());
+    let (mut old_chunks, mut edits) = (base.split(','), Vec::new());
     for (index, new) in (0..).zip(text.split(',')) {
-        let old = old_pieces.next()?;
+        let old = old_chunks.next()?;
         if old != new {
             let common = old.chars().zip(new.chars()).take_while(|(old, new)| old == new);
             let kept: usize = common.map(|(same, _)| same.len_utf8()).sum();
             edits.push((index, u32::try_from(kept).ok()?, new[kept..].to_owned()));
         }
     }
-    old_pieces.next().is_none().then_some(edits)
+    old_chunks.next().is_none().then_some(edits)
 }
 
 #[cfg(test)]

@@ -242,12 +242,16 @@ async fn a_stream_that_was_not_attached_gets_no_session_although_it_knows_the_co
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_that_is_silent_or_corrupt_is_closed() {
+async fn a_stream_that_is_unresponsive_or_corrupt_is_closed() {
     let node = Node::start(70, 1).await;
-    let (near, mut silent) = duplex();
+    let (near, mut unresponsive) = duplex();
     let attached = node.server.attach(NodeId(71), ByteStream(near), Side::Opener).await;
     assert_eq!(attached.err(), Some(AttachError::TimedOut(NodeId(71))));
-    assert_ne!(in_time(silent.read_to_end(&mut Vec::new())).await.unwrap(), 0, "the opener writes first");
+    assert_ne!(
+        in_time(unresponsive.read_to_end(&mut Vec::new())).await.unwrap(),
+        0,
+        "the opener writes first"
+    );
 
     let (mut corrupt, far) = duplex();
     corrupt.write_all(&[0xff; 64]).await.unwrap();

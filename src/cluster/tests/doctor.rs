@@ -172,7 +172,7 @@ fn voters_that_only_the_leader_reaches_are_not_down() {
 }
 
 #[test]
-fn a_missing_quorum_is_told_from_a_missing_leader() {
+fn a_missing_quorum_is_distinguished_from_a_missing_leader() {
     let mut cluster = Cluster::new(3, 0);
     cluster.views.iter_mut().for_each(|view| report(view).state = NodeState::NoLeader);
     cluster.expect(&[], &["no_leader"]);
@@ -250,7 +250,7 @@ fn clocks_disks_versions_and_priorities_are_notes() {
 }
 
 #[test]
-fn releases_that_report_the_same_version_are_told_apart() {
+fn releases_that_report_the_same_version_are_distinguished() {
     let mut cluster = Cluster::new(3, 0);
     for (id, version) in [(1, "0.1.3"), (2, "0.1.0"), (3, "0.1.0")] {
         report(cluster.view(id)).version = version.to_owned();
