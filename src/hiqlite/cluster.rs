@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use super::management::{CallError, Learner, Management};
 use super::unsupported;
-use crate::connection::{LOOK_INTERVAL_MS, Link, Stage, no_quorum};
+use crate::connection::{Link, POLL_INTERVAL_MS, Stage, no_quorum};
 use crate::management::PING_TIMEOUT_MS;
 use crate::raft_metrics::View;
 
@@ -82,16 +82,16 @@ impl HiqliteCluster {
     /// is needed because a node that has just started opens its ports last.
     async fn await_answer(&self, addr: &str) -> Result<(), CallError> {
         let until = Instant::now() + Duration::from_millis(limits::REQUEST_TIMEOUT_MS);
-        let bound = Duration::from_millis(PING_TIMEOUT_MS);
+        let timeout = Duration::from_millis(PING_TIMEOUT_MS);
         loop {
-            match self.management.view(addr, bound).await {
+            match self.management.view(addr, timeout).await {
                 // `Refused` also counts: the node accepted the secret, but has no cluster to report on.
                 Ok(_) | Err(CallError::Refused { .. }) => return Ok(()),
                 Err(CallError::SecretRefused { addr }) => return Err(CallError::SecretRefused { addr }),
                 Err(error) if Instant::now() >= until => return Err(error),
                 Err(_) => {}
             }
-            tokio::time::sleep(Duration::from_millis(LOOK_INTERVAL_MS)).await;
+            tokio::time::sleep(Duration::from_millis(POLL_INTERVAL_MS)).await;
         }
     }
 
@@ -120,7 +120,7 @@ impl HiqliteCluster {
                     }
                 });
             }
-            tokio::time::sleep(Duration::from_millis(LOOK_INTERVAL_MS)).await;
+            tokio::time::sleep(Duration::from_millis(POLL_INTERVAL_MS)).await;
         }
     }
 
@@ -177,11 +177,11 @@ impl HiqliteCluster {
 
     /// Refuses a new set of voters unless a majority of them answers a ping.
     async fn check_quorum(&self, voters: &BTreeSet<NodeId>, view: &View) -> Result<(), ClusterError> {
-        let bound = Duration::from_millis(PING_TIMEOUT_MS);
+        let timeout = Duration::from_millis(PING_TIMEOUT_MS);
         let asked = voters.iter().map(async |id| {
             let addr = view.addresses(*id).map(|addresses| addresses.addr_api.as_str());
             let answers = match addr {
-                Some(addr) => self.management.answers(addr, bound).await,
+                Some(addr) => self.management.answers(addr, timeout).await,
                 None => false,
             };
             (*id, answers)
@@ -200,8 +200,8 @@ impl HiqliteCluster {
         let current = view.voters();
         let voters = change.voters_after(&current);
         let mut named = change.voters.iter().flatten().chain(&change.promote).chain(&change.remove);
-        if let Some(stranger) = named.find(|id| !view.is_member(**id)) {
-            return Err(ClusterError::UnknownNode { node_id: *stranger });
+        if let Some(non_member) = named.find(|id| !view.is_member(**id)) {
+            return Err(ClusterError::UnknownNode { node_id: *non_member });
         }
         if voters.is_empty() {
             return Err(ClusterError::NoVoters);
@@ -224,8 +224,8 @@ impl HiqliteCluster {
 
 fn deadline() -> Instant {
     // Reserve time for the answer of the last call to be sent before the request times out.
-    let bound = limits::MEMBERSHIP_TIMEOUT_MS - PING_TIMEOUT_MS;
-    Instant::now() + Duration::from_millis(bound)
+    let timeout_ms = limits::MEMBERSHIP_TIMEOUT_MS - PING_TIMEOUT_MS;
+    Instant::now() + Duration::from_millis(timeout_ms)
 }
 
 fn left(deadline: Instant) -> Duration {
@@ -241,9 +241,9 @@ fn failed(node_id: NodeId, error: &CallError) -> ClusterError {
 
 /// Runs a membership change, and returns `OutcomeUnknown` if it does not finish within its timeout.
 async fn within<T>(work: impl Future<Output = Result<T, ClusterError>>) -> Result<T, ClusterError> {
-    let bound = limits::MEMBERSHIP_TIMEOUT_MS;
-    let done = tokio::time::timeout(Duration::from_millis(bound), work).await;
-    done.unwrap_or(Err(KvError::OutcomeUnknown { waited_ms: bound }.into()))
+    let timeout_ms = limits::MEMBERSHIP_TIMEOUT_MS;
+    let done = tokio::time::timeout(Duration::from_millis(timeout_ms), work).await;
+    done.unwrap_or(Err(KvError::OutcomeUnknown { waited_ms: timeout_ms }.into()))
 }
 
 #[async_trait]
@@ -256,10 +256,10 @@ impl ClusterController for HiqliteCluster {
             Founding::Never(waits_for) => {
                 return Err(ClusterError::MakesNoCluster { waits_for: waits_for.clone() });
             }
-            Founding::OnInit(founded) => founded.notify_one(),
+            Founding::OnInit(bootstrap_requested) => bootstrap_requested.notify_one(),
         }
-        let bound = Duration::from_millis(limits::MEMBERSHIP_TIMEOUT_MS);
-        let deadline = Instant::now() + bound;
+        let timeout = Duration::from_millis(limits::MEMBERSHIP_TIMEOUT_MS);
+        let deadline = Instant::now() + timeout;
         let led = self.link.await_view(deadline, |view| view.leader().is_some()).await;
         led.ok_or(KvError::OutcomeUnknown { waited_ms: limits::MEMBERSHIP_TIMEOUT_MS })?;
         let client = self.link.client(deadline).await?;
@@ -403,13 +403,13 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::management::said;
+    use crate::management::error_message;
 
     /// Passes a refusal through Hiqlite's own error type, whose JSON is the body of its responses.
     fn refused(change: &Value) -> ClusterError {
         let error = json!({ "ClientWriteError": { "APIError": { "ChangeMembershipError": change } } });
         let error: hiqlite::Error = serde_json::from_value(error).expect("Hiqlite has this error");
-        let reason = said(&serde_json::to_string(&error).unwrap());
+        let reason = error_message(&serde_json::to_string(&error).unwrap());
         failed(NodeId(2), &CallError::Refused { addr: "a:1".to_owned(), status: 500, reason })
     }
 

@@ -41,7 +41,7 @@ const ROUSING_PAUSE_MS: u64 = 50;
 const DEPOSED_WAIT_MS: u64 = 2_000;
 
 /// Pause between two reads of this process's own metrics while it waits for a change in them.
-pub(super) const LOOK_INTERVAL_MS: u64 = 20;
+pub(super) const POLL_INTERVAL_MS: u64 = 20;
 
 /// Pause between two attempts of a read or a write.
 const RETRY_PAUSE_MS: u64 = 20;
@@ -160,7 +160,7 @@ impl Link {
 
     /// Waits until the view satisfies `holds`, and returns it. Returns `None` at the deadline.
     pub(super) async fn await_view(&self, deadline: Instant, holds: impl Fn(&View) -> bool) -> Option<View> {
-        let mut ticks = tokio::time::interval(Duration::from_millis(LOOK_INTERVAL_MS));
+        let mut ticks = tokio::time::interval(Duration::from_millis(POLL_INTERVAL_MS));
         let found = async {
             loop {
                 ticks.tick().await;
@@ -208,7 +208,7 @@ impl Link {
     /// Reads the wanted spans and the session's last write in one consistent query, and retries until the
     /// deadline. A linearizable query sees all writes that were acknowledged before it. A stale query
     /// contacts no other node if this process is itself a node.
-    pub(super) async fn look(
+    pub(super) async fn query(
         &self,
         deadline: Instant,
         consistency: Consistency,
@@ -218,8 +218,8 @@ impl Link {
         let mut last = "no leader responded".to_owned();
         loop {
             let client = self.client(deadline).await?;
-            let looked = look_once(&client, consistency, session, wanted);
-            match self.answered(deadline, looked).await {
+            let queried = query_once(&client, consistency, session, wanted);
+            match self.answered(deadline, queried).await {
                 Some(Ok(seen)) => {
                     self.note(seen.revision);
                     return Ok(seen);
@@ -244,7 +244,7 @@ impl Link {
             }
         }
         let deadline = Instant::now() + Duration::from_millis(REFRESH_TIMEOUT_MS);
-        if let Err(error) = self.look(deadline, Consistency::Stale, None, &[]).await {
+        if let Err(error) = self.query(deadline, Consistency::Stale, None, &[]).await {
             tracing::debug!("cannot read the current revision: {error}");
         }
     }
@@ -253,11 +253,11 @@ impl Link {
     /// connection is dead.
     async fn rouse(&self, client: &Client, leader: NodeId) {
         self.reached.store(0, Ordering::Relaxed);
-        let bound = Duration::from_millis(REFRESH_TIMEOUT_MS);
+        let timeout = Duration::from_millis(REFRESH_TIMEOUT_MS);
         let questions = (0..ROUSING_COUNT).map(async |number| {
             tokio::time::sleep(Duration::from_millis(number * ROUSING_PAUSE_MS)).await;
             let asked = client.query_consistent("SELECT 1", hiqlite::Params::new());
-            tokio::time::timeout(bound, asked).await.is_ok_and(|answer| answer.is_ok())
+            tokio::time::timeout(timeout, asked).await.is_ok_and(|answer| answer.is_ok())
         });
         if join_all(questions).await.contains(&true) {
             self.reached.store(leader.0, Ordering::Relaxed);
@@ -327,7 +327,7 @@ impl Link {
     }
 }
 
-async fn look_once(
+async fn query_once(
     client: &Client,
     consistency: Consistency,
     session: Option<Uuid>,

@@ -36,7 +36,7 @@ pub(super) struct Outcome {
 }
 
 /// For each comparison and operation of a transaction, the index of its span among the spans that are read.
-pub(super) struct ConnectionLimit {
+pub(super) struct SpanIndexes {
     compare: Vec<usize>,
     success: Vec<Option<usize>>,
     failure: Vec<Option<usize>>,
@@ -90,16 +90,16 @@ fn put_step(op: &RequestOp) -> Option<Step> {
 
 /// Returns the spans that must be read to evaluate a transaction, and which span each comparison and
 /// operation uses.
-pub(super) fn wanted(txn: &TxnRequest) -> (Vec<Wanted>, ConnectionLimit) {
+pub(super) fn wanted(txn: &TxnRequest) -> (Vec<Wanted>, SpanIndexes) {
     let mut wanted = Vec::new();
-    let mut place = |want: Wanted| {
+    let mut add_span = |want: Wanted| {
         wanted.push(want);
         wanted.len() - 1
     };
     let compare = txn.compare.iter().map(|compare| {
         let span = Span::of(&compare.range()).expect("one key is no empty range");
         let keys_only = compare.target() != CompareTarget::Value;
-        place(Wanted { span, rows_max_count: 1, bytes_max: limits::RANGE_MAX_BYTES, keys_only })
+        add_span(Wanted { span, rows_max_count: 1, bytes_max: limits::RANGE_MAX_BYTES, keys_only })
     });
     let compare = compare.collect();
     let mut of_op = |op: &RequestOp| {
@@ -115,11 +115,11 @@ pub(super) fn wanted(txn: &TxnRequest) -> (Vec<Wanted>, ConnectionLimit) {
             OneOf::RequestPut(_) | OneOf::RequestTxn(_) => return None,
         };
         let span = Span::of(&range)?;
-        Some(place(Wanted { span, rows_max_count: rows + spare, bytes_max, keys_only }))
+        Some(add_span(Wanted { span, rows_max_count: rows + spare, bytes_max, keys_only }))
     };
     let success = txn.success.iter().map(&mut of_op).collect();
     let failure = txn.failure.iter().map(&mut of_op).collect();
-    (wanted, ConnectionLimit { compare, success, failure })
+    (wanted, SpanIndexes { compare, success, failure })
 }
 
 /// The most keys that one read returns.
@@ -132,20 +132,21 @@ pub(super) fn page_keys(request: &RangeRequest) -> usize {
 ///
 /// # Errors
 /// [`KvError::DeletesTooMuch`].
-pub(super) fn run(txn: &TxnRequest, places: &ConnectionLimit, seen: &Seen) -> Result<Outcome, KvError> {
-    let mut used: BTreeSet<usize> = places.compare.iter().copied().collect();
-    let holds = |(compare, place): (&Compare, &usize)| holds(compare, seen.spans[*place].rows.first());
-    let succeeded = txn.compare.iter().zip(&places.compare).all(holds);
-    let (ops, places) =
-        if succeeded { (&txn.success, &places.success) } else { (&txn.failure, &places.failure) };
+pub(super) fn run(txn: &TxnRequest, span_indexes: &SpanIndexes, seen: &Seen) -> Result<Outcome, KvError> {
+    let mut used: BTreeSet<usize> = span_indexes.compare.iter().copied().collect();
+    let holds =
+        |(compare, span_index): (&Compare, &usize)| holds(compare, seen.spans[*span_index].rows.first());
+    let succeeded = txn.compare.iter().zip(&span_indexes.compare).all(holds);
+    let (ops, span_indexes) =
+        if succeeded { (&txn.success, &span_indexes.success) } else { (&txn.failure, &span_indexes.failure) };
     let mut run = Run { touched: BTreeMap::new(), steps: Vec::new(), bytes_left: limits::TXN_READ_MAX_BYTES };
     let mut responses = Vec::with_capacity(ops.len());
-    for (op, place) in ops.iter().zip(places) {
-        used.extend(place);
-        let response = Some(run.op(op, place.map(|place| &seen.spans[place]))?);
+    for (op, span_index) in ops.iter().zip(span_indexes) {
+        used.extend(span_index);
+        let response = Some(run.op(op, span_index.map(|span_index| &seen.spans[span_index]))?);
         responses.push(ResponseOp { response });
     }
-    let guards = used.into_iter().map(|place| Guard::of(&seen.spans[place])).collect();
+    let guards = used.into_iter().map(|span_index| Guard::of(&seen.spans[span_index])).collect();
     Ok(Outcome { response: TxnResponse { header: None, succeeded, responses }, steps: run.steps, guards })
 }
 

@@ -118,7 +118,7 @@ impl Management {
             .tls_danger_accept_invalid_certs(!is_verified)
             .connect_timeout(Duration::from_millis(CONNECT_TIMEOUT_MS))
             .build();
-        let http = http.map_err(|error| sentence(&error))?;
+        let http = http.map_err(|error| root_cause(&error))?;
         Ok(Self { http, scheme: if tls { "https" } else { "http" }, secret })
     }
 
@@ -126,8 +126,8 @@ impl Management {
     ///
     /// # Errors
     /// [`CallError`].
-    pub async fn view(&self, addr: &str, bound: Duration) -> Result<View, CallError> {
-        let text = self.call(Method::GET, addr, "/cluster/metrics/sqlite", None::<&()>, bound).await?;
+    pub async fn view(&self, addr: &str, timeout: Duration) -> Result<View, CallError> {
+        let text = self.call(Method::GET, addr, "/cluster/metrics/sqlite", None::<&()>, timeout).await?;
         serde_json::from_str(&text).map_err(|error| CallError::Refused {
             addr: addr.to_owned(),
             status: StatusCode::OK.as_u16(),
@@ -136,8 +136,8 @@ impl Management {
     }
 
     /// Whether the node at `addr` answers a ping with success.
-    pub(super) async fn answers(&self, addr: &str, bound: Duration) -> bool {
-        self.call(Method::GET, addr, "/ping", None::<&()>, bound).await.is_ok()
+    pub(super) async fn answers(&self, addr: &str, timeout: Duration) -> bool {
+        self.call(Method::GET, addr, "/ping", None::<&()>, timeout).await.is_ok()
     }
 
     /// Asks the leader to add a node as a learner.
@@ -145,9 +145,9 @@ impl Management {
         &self,
         leader: &str,
         new: &Learner,
-        bound: Duration,
+        timeout: Duration,
     ) -> Result<(), CallError> {
-        self.call(Method::POST, leader, "/cluster/add_learner/sqlite", Some(new), bound).await.map(drop)
+        self.call(Method::POST, leader, "/cluster/add_learner/sqlite", Some(new), timeout).await.map(drop)
     }
 
     /// Asks the leader to set the voters. A current voter that is not in `voters` is removed from the
@@ -156,10 +156,10 @@ impl Management {
         &self,
         leader: &str,
         voters: &[NodeId],
-        bound: Duration,
+        timeout: Duration,
     ) -> Result<(), CallError> {
         let path = "/cluster/membership/sqlite";
-        self.call(Method::POST, leader, path, Some(&voters), bound).await.map(drop)
+        self.call(Method::POST, leader, path, Some(&voters), timeout).await.map(drop)
     }
 
     /// Asks the leader to demote a node to a learner, or to remove it if `stay_as_learner` is false.
@@ -168,11 +168,11 @@ impl Management {
         leader: &str,
         node_id: NodeId,
         stay_as_learner: bool,
-        bound: Duration,
+        timeout: Duration,
     ) -> Result<(), CallError> {
         let leave = Leave { node_id: node_id.0, stay_as_learner };
         let path = "/cluster/membership/sqlite";
-        self.call(Method::DELETE, leader, path, Some(&leave), bound).await.map(drop)
+        self.call(Method::DELETE, leader, path, Some(&leave), timeout).await.map(drop)
     }
 
     async fn call(
@@ -181,11 +181,11 @@ impl Management {
         addr: &str,
         path: &str,
         body: Option<&impl Serialize>,
-        bound: Duration,
+        timeout: Duration,
     ) -> Result<String, CallError> {
         let url = format!("{}://{addr}{path}", self.scheme);
         let request = self.http.request(method, url).header(SECRET_HEADER, &self.secret);
-        let request = request.header("accept", "application/json").timeout(bound);
+        let request = request.header("accept", "application/json").timeout(timeout);
         let request = match body {
             Some(body) => request.json(body),
             None => request,
@@ -194,8 +194,8 @@ impl Management {
         let mut answer = request.send().await.map_err(failed)?;
         let status = answer.status();
         let mut bytes = Vec::new();
-        while let Some(piece) = answer.chunk().await.map_err(failed)? {
-            bytes.extend_from_slice(&piece);
+        while let Some(chunk) = answer.chunk().await.map_err(failed)? {
+            bytes.extend_from_slice(&chunk);
             if bytes.len() > ANSWER_MAX_BYTES {
                 let reason = format!("its response is longer than {ANSWER_MAX_BYTES} bytes");
                 return Err(CallError::Refused { addr: addr.to_owned(), status: status.as_u16(), reason });
@@ -208,14 +208,14 @@ impl Management {
             _ => Err(CallError::Refused {
                 addr: addr.to_owned(),
                 status: status.as_u16(),
-                reason: said(&text),
+                reason: error_message(&text),
             }),
         }
     }
 
     /// Classifies the error of a call that got no answer.
     fn failed(&self, addr: &str, error: &reqwest::Error) -> CallError {
-        let (addr, scheme, reason) = (addr.to_owned(), self.scheme, sentence(error));
+        let (addr, scheme, reason) = (addr.to_owned(), self.scheme, root_cause(error));
         match tls_error(error) {
             Some(rustls::Error::InvalidCertificate(_)) => CallError::NotTrusted { addr, reason },
             None if error.is_connect() || error.is_timeout() => {
@@ -270,7 +270,7 @@ fn tls_error<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a rus
 
 /// Extracts the message from the body of an error response. Hiqlite's errors are JSON objects with one field.
 /// Any other body is quoted, up to `REASON_MAX_CHARS`.
-pub(super) fn said(text: &str) -> String {
+pub(super) fn error_message(text: &str) -> String {
     match serde_json::from_str(text) {
         Ok(Value::Object(fields)) if fields.len() == 1 => {
             fields.into_iter().map(|(name, value)| format!("{name}: {value}")).collect()
@@ -280,7 +280,7 @@ pub(super) fn said(text: &str) -> String {
 }
 
 /// Returns the message of the error's innermost cause. That leaves out the address, which the caller adds.
-fn sentence(error: &reqwest::Error) -> String {
+fn root_cause(error: &reqwest::Error) -> String {
     let mut cause = std::error::Error::source(error);
     let mut last = if error.is_timeout() { "timed out".to_owned() } else { error.to_string() };
     while let Some(error) = cause {

@@ -114,7 +114,7 @@ pub(super) fn statement(session: Option<Uuid>, wanted: &[Wanted]) -> (String, Pa
             " UNION ALL SELECT {SESSION}, id, reply, sequence, revision, 0, 0, 0 FROM aspen_sessions WHERE id = ?"
         );
     }
-    for (place, wanted) in (FIRST_SPAN..).zip(wanted) {
+    for (part, wanted) in (FIRST_SPAN..).zip(wanted) {
         let condition = wanted.span.condition(&mut params);
         let overhead = limits::KV_OVERHEAD_BYTES;
         let (cost, value) = match wanted.keys_only {
@@ -124,7 +124,7 @@ pub(super) fn statement(session: Option<Uuid>, wanted: &[Wanted]) -> (String, Pa
         let (rows, bytes) = (wanted.rows_max_count + 1, wanted.bytes_max);
         // The inner query sums the lengths first, so that a value is read only if it fits the byte limit.
         sql += &format!(
-            " UNION ALL SELECT {place}, kv.key, CASE WHEN page.bytes <= {bytes} THEN {value} END, \
+            " UNION ALL SELECT {part}, kv.key, CASE WHEN page.bytes <= {bytes} THEN {value} END, \
              kv.create_revision, kv.mod_revision, kv.version, kv.lease, page.bytes FROM (\
              SELECT key, cost, sum(cost) OVER (ORDER BY key ROWS UNBOUNDED PRECEDING) AS bytes FROM (\
              SELECT key, {cost} AS cost FROM aspen_kv WHERE {condition} ORDER BY key LIMIT {rows})\
@@ -177,7 +177,7 @@ pub(super) fn gather(wanted: &[Wanted], lines: Vec<Line>) -> Option<Seen> {
                 });
             }
             _ => {
-                let place = usize::try_from(part - FIRST_SPAN).expect("a part that was asked for");
+                let span_index = usize::try_from(part - FIRST_SPAN).expect("a part that was asked for");
                 let bytes: Bytes = key.unwrap_or_default().into();
                 let row = value.map(|value| KeyValue {
                     key: bytes.clone(),
@@ -187,7 +187,7 @@ pub(super) fn gather(wanted: &[Wanted], lines: Vec<Line>) -> Option<Seen> {
                     version,
                     lease,
                 });
-                spans[place].push((bytes, row));
+                spans[span_index].push((bytes, row));
             }
         }
     }

@@ -38,12 +38,12 @@ impl HiqliteStore {
     async fn transact(&self, session: Option<&Session>, txn: &TxnRequest) -> Result<Reply, KvError> {
         let deadline = deadline();
         let blind = evaluate::blind(txn);
-        let mut look_first = blind.is_none();
+        let mut query_first = blind.is_none();
         // This holds the deadline once an attempt has had an unknown outcome. From then on, any error is
         // reported as an unknown outcome.
         let mut in_doubt = None;
         loop {
-            let prepared = match (&blind, look_first) {
+            let prepared = match (&blind, query_first) {
                 (Some(outcome), false) => Prepared::Send(outcome.clone()),
                 _ => self.prepare(session, txn, deadline).await.map_err(|error| doubt(in_doubt, error))?,
             };
@@ -73,7 +73,7 @@ impl HiqliteStore {
                     reason
                 }
             };
-            look_first = true;
+            query_first = true;
             let paused = pause(deadline, &last).await;
             paused.map_err(|error| doubt(in_doubt, if is_contended { contended() } else { error }))?;
         }
@@ -87,17 +87,17 @@ impl HiqliteStore {
         txn: &TxnRequest,
         deadline: Instant,
     ) -> Result<Prepared, KvError> {
-        let (wanted, places) = evaluate::wanted(txn);
+        let (wanted, span_indexes) = evaluate::wanted(txn);
         let seen = self
             .0
-            .look(deadline, Consistency::Linearizable, session.and_then(Session::uuid), &wanted)
+            .query(deadline, Consistency::Linearizable, session.and_then(Session::uuid), &wanted)
             .await?;
         if let Some(session) = session
             && let Some(reply) = answered(session, &seen)?
         {
             return Ok(Prepared::Done(reply));
         }
-        let outcome = evaluate::run(txn, &places, &seen)?;
+        let outcome = evaluate::run(txn, &span_indexes, &seen)?;
         if outcome.steps.is_empty() {
             // The transaction changes nothing, so its reply is not stored in the session, and a retry may
             // read newer data.
@@ -118,7 +118,7 @@ impl HiqliteStore {
             .into_iter()
             .collect();
         let consistency = if request.serializable { Consistency::Stale } else { Consistency::Linearizable };
-        let seen = self.0.look(deadline, consistency, None, &wanted).await?;
+        let seen = self.0.query(deadline, consistency, None, &wanted).await?;
         let staleness = request
             .serializable
             .then(|| Staleness { age_ms: self.0.view().ok().and_then(|view| view.since_quorum_ms()) });
@@ -197,8 +197,8 @@ fn contended() -> KvError {
 
 fn unknown(deadline: Instant) -> KvError {
     let left = deadline.saturating_duration_since(Instant::now());
-    let bound = Duration::from_millis(limits::REQUEST_TIMEOUT_MS);
-    let waited = bound.saturating_sub(left).as_millis();
+    let timeout = Duration::from_millis(limits::REQUEST_TIMEOUT_MS);
+    let waited = timeout.saturating_sub(left).as_millis();
     KvError::OutcomeUnknown { waited_ms: u64::try_from(waited).unwrap_or(limits::REQUEST_TIMEOUT_MS) }
 }
 

@@ -32,7 +32,7 @@ impl Database {
         Self(connection)
     }
 
-    fn look(&self, session: Option<Uuid>, wanted: &[Wanted]) -> Seen {
+    fn query(&self, session: Option<Uuid>, wanted: &[Wanted]) -> Seen {
         let (sql, params) = query::statement(session, wanted);
         let mut statement = self.0.prepare(&sql).unwrap();
         assert_eq!(statement.parameter_count(), params.len());
@@ -53,8 +53,8 @@ impl Database {
     }
 
     fn plan(&self, txn: &TxnRequest) -> Outcome {
-        let (wanted, places) = evaluate::wanted(txn);
-        evaluate::run(txn, &places, &self.look(None, &wanted)).unwrap()
+        let (wanted, span_indexes) = evaluate::wanted(txn);
+        evaluate::run(txn, &span_indexes, &self.query(None, &wanted)).unwrap()
     }
 
     /// Runs a transaction as the store does, with nobody else there.
@@ -165,7 +165,7 @@ fn a_page_ends_where_its_rows_or_its_bytes_do_and_says_so() {
     let span = query::Span::of(&prefix("k")).unwrap();
     let page = |rows_max_count, bytes_max, keys_only| {
         let wanted = Wanted { span: span.clone(), rows_max_count, bytes_max, keys_only };
-        database.look(None, &[wanted]).spans.remove(0)
+        database.query(None, &[wanted]).spans.remove(0)
     };
     let cost = 2 + 100 + limits::KV_OVERHEAD_BYTES;
     for (rows, bytes, found, more) in
