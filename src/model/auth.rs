@@ -46,8 +46,8 @@ impl AuthChange {
             Change::AddClient(client) => client.validate(),
             Change::RevokeClient(revoke) => name(AuthNoun::Client, &revoke.name),
             Change::RedeemClientTicket(redeem) => {
-                let is_whole = redeem.ticket_hash.len() == 32 && redeem.public_key.len() == 32;
-                is_whole
+                let is_complete = redeem.ticket_hash.len() == 32 && redeem.public_key.len() == 32;
+                is_complete
                     .then_some(())
                     .ok_or_else(|| bad("the client ticket or the public key is missing".to_owned()))
             }

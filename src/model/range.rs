@@ -211,8 +211,8 @@ pub struct ReplyShare(Option<Arc<dyn Any + Send + Sync>>);
 
 impl ReplyShare {
     /// Wraps a guard that releases the memory when it is dropped.
-    pub fn new(held: impl Any + Send + Sync) -> Self {
-        Self(Some(Arc::new(held)))
+    pub fn new(guard: impl Any + Send + Sync) -> Self {
+        Self(Some(Arc::new(guard)))
     }
 }
 
