@@ -93,7 +93,7 @@ impl Newcomer {
             ),
             (None, Some(given)) => redeem(cx, given),
             (None, None) if cx.settings.names.is_empty() => end(cx, Action::Start(None)),
-            (None, None) => seek(cx),
+            (None, None) => start_discovery(cx),
         };
         newcomer
     }
@@ -173,7 +173,7 @@ impl Newcomer {
         if ticket.secret == Secret::Given && !cx.settings.names.is_empty() {
             cx.log(Level::Warn, format!("the node tries initial_cluster instead of its ticket: {refusal}"));
             self.fallback = Some((refusal, cx.now + JOIN_TIMEOUT));
-            return seek(cx);
+            return start_discovery(cx);
         }
         self.apply_by_key(cx, ticket, refusal)
     }
@@ -258,7 +258,7 @@ fn redeem(cx: &mut Context, ticket: Ticket) -> Way {
     Way::Redeeming { ticket, until: cx.now + JOIN_TIMEOUT }
 }
 
-fn seek(cx: &mut Context) -> Way {
+fn start_discovery(cx: &mut Context) -> Way {
     cx.state = State::Seeking;
     cx.log(
         Level::Info,

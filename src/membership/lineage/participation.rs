@@ -489,7 +489,9 @@ impl Participation {
         let known = &mut self.proofs.known;
         while known.len() > PROOFS_MAX_COUNT {
             let is_member = |proof: &&Proof| own.membership.get_node(&proof.node_id).is_some();
-            let oldest = known.iter().min_by_key(|proof| (is_member(proof), Reverse(count_of(known, proof))));
+            let oldest = known
+                .iter()
+                .min_by_key(|proof| (is_member(proof), Reverse(proofs_against_node(known, proof))));
             let oldest = *oldest.expect("there are proofs");
             known.remove(&oldest);
         }
@@ -514,6 +516,6 @@ impl Participation {
     }
 }
 
-fn count_of(known: &BTreeSet<Proof>, proof: &Proof) -> usize {
+fn proofs_against_node(known: &BTreeSet<Proof>, proof: &Proof) -> usize {
     known.iter().filter(|other| other.node_id == proof.node_id).count()
 }
