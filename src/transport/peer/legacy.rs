@@ -18,10 +18,10 @@ use crate::wire::frame::{StreamError, read_first_bytes};
 use crate::wire::messages::{ALPN_CLIENT, ALPN_JOIN, REFUSED, protocol_of, uses_alias};
 
 /// A node of release 0.1.0 accepts this ALPN. No later build may accept it.
-const ONLY_IN_9A7CB37: &[u8] = b"aspen/actor/1";
+const ONLY_IN_0_1_0: &[u8] = b"aspen/actor/1";
 
 /// A node of release 0.1.1 accepts this ALPN, and one of 0.1.0 does not.
-const ONLY_IN_7A7473F: &[u8] = b"aspen/agent/1";
+const ONLY_IN_0_1_1: &[u8] = b"aspen/agent/1";
 
 // The first messages of release 0.1.0. Each begins with the number of its variant, which is 0.
 
@@ -102,11 +102,11 @@ fn decode_all<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
 /// Whether the node at the other end of a connection runs release 0.1.0 rather than 0.1.1. This takes a second
 /// handshake, and sends no message. The caller must set a timeout.
 pub(crate) async fn probe(endpoint: &Endpoint, connection: &Connection) -> Result<bool, ConnectError> {
-    let options = ConnectOptions::new().with_additional_alpns(vec![ONLY_IN_9A7CB37.to_vec()]);
-    let connecting = Box::pin(endpoint.connect_with_opts(connection.remote_id(), ONLY_IN_7A7473F, options));
+    let options = ConnectOptions::new().with_additional_alpns(vec![ONLY_IN_0_1_0.to_vec()]);
+    let connecting = Box::pin(endpoint.connect_with_opts(connection.remote_id(), ONLY_IN_0_1_1, options));
     let probe = Box::pin(connecting.await?).await?;
     probe.close(VarInt::from_u32(0), b"version probe");
-    Ok(probe.alpn() == ONLY_IN_9A7CB37)
+    Ok(probe.alpn() == ONLY_IN_0_1_0)
 }
 
 /// Whether the first exchange on a connection failed because the node runs release 0.1.0.
@@ -122,7 +122,7 @@ mod tests {
     use crate::wire::messages::accepted_alpns;
 
     #[test]
-    fn this_build_is_not_taken_for_9a7cb37() {
-        assert!(!accepted_alpns().iter().any(|alpn| alpn == ONLY_IN_9A7CB37));
+    fn this_build_is_not_taken_for_release_0_1_0() {
+        assert!(!accepted_alpns().iter().any(|alpn| alpn == ONLY_IN_0_1_0));
     }
 }

@@ -215,7 +215,7 @@ fn every_message_is_encoded_as_in_release_cd91eba() {
 }
 
 #[test]
-fn messages_of_release_cd91eba_reach_raft_with_their_meaning() {
+fn messages_of_release_0_1_4_reach_raft_with_their_meaning() {
     let heartbeat = AppendEntriesRequest::from(released::<Append>("heartbeat").request);
     assert_eq!(heartbeat.to_string(), append(Vec::new()).to_string());
     assert_eq!(

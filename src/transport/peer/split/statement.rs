@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn the_statement_of_release_d3cc058_has_no_introduction() {
+    fn the_statement_of_release_0_1_3_has_no_introduction() {
         let released = postcard::to_stdvec(&(ClusterId::random(), Vec::<u8>::new(), None::<()>)).unwrap();
         let (statement, caller) = (postcard::from_bytes::<Statement>(&released).unwrap(), PublicKey([2; 32]));
         assert_eq!((statement.author(caller), statement.introduction()), (Some(caller), None));
