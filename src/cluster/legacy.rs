@@ -1,4 +1,4 @@
-//! Control calls with members of release 7a7473f, which have no node server. A rolling upgrade needs it.
+//! Control calls with members of release 0.1.1, which have no node server. A rolling upgrade needs it.
 //!
 //! Such a member calls agents on a connection of `aspen/agent/1`: each call is a stream with a request and its answer, both
 //! in JSON. It sends control calls to the leader the way it forwards writes. Here its calls are passed to the control actor.
