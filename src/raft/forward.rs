@@ -69,7 +69,7 @@ pub enum ForwardRequest {
     LeaderView,
     /// Like `RenewLeases`, from a follower that counts towards the majority as in `ReadIndex`. It needs cluster version 2.
     RenewLeasesWithVote(Vec<i64>, (NodeId, Vote)),
-    /// Read for a member that lags. Release 7a7473f drops the stream that carries this request, so each such
+    /// Read for a member that lags. Release 0.1.1 drops the stream that carries this request, so each such
     /// request needs a stream of its own.
     Read(LeaderRead),
     /// Return the leases that were not renewed in this term, and how long each has been idle. It needs cluster version 3.

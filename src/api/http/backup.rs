@@ -42,7 +42,7 @@ const SEARCH_TIMEOUT_MS: u64 = 250;
 
 #[derive(serde::Deserialize)]
 pub(crate) struct Query {
-    /// The backup format that the client asks for. The default is 1, because `aspen backup` of commit 7a7473f sends none and reads only 1.
+    /// The backup format that the client asks for. The default is 1, because `aspen backup` of release 0.1.1 sends none and reads only 1.
     format: Option<u32>,
     /// A newer format that the client reads too. Nodes of 0.1.3 ignore it.
     max_format: Option<u32>,
@@ -224,7 +224,7 @@ async fn run_step(
         Some(Step::RaiseRevision(_)) => Some(("restore raise-revision", String::new())),
         Some(Step::Catalog(_) | Step::Chunk(_) | Step::Mirror(_)) | None => None,
     };
-    // Members of cluster version 1 cannot apply backup rows in the format of commit 9a7cb37, so those must not enter their log.
+    // Members of cluster version 1 cannot apply backup rows in the format of release 0.1.0, so those must not enter their log.
     let follows_version_2 = matches!(&step.step, Some(Step::Chunk(chunk)) if is_old_chunk(&chunk.rows));
     let written = shared.api.kv.write(Request { follows_version_2, ..Request::new(step) });
     let WriteReply { reply, .. } = match described {

@@ -1,4 +1,4 @@
-//! The data model of release 9a7cb37.
+//! The data model of release 0.1.0.
 
 mod command;
 mod error;

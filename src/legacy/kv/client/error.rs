@@ -1,4 +1,4 @@
-//! The errors of the client, with only the variants of 9a7cb37, so that an exhaustive `match` compiles.
+//! The errors of the client, with only the variants of 0.1.0, so that an exhaustive `match` compiles.
 
 use std::fmt;
 

@@ -20,7 +20,7 @@ macro_rules! kv_error {
             CommandTooLarge { bytes: usize, max_bytes: usize },
             /// A client over iroh cannot restore a backup.
             NotOverIroh,
-            /// A refusal that release 9a7cb37 did not have, such as `permission_denied`. Nothing was changed.
+            /// A refusal that release 0.1.0 did not have, such as `permission_denied`. Nothing was changed.
             Other { code: String, message: String, action: String },
         }
 
