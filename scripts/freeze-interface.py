@@ -72,7 +72,7 @@ def routes(source: str) -> Iterator[str]:
     for path, handlers in re.findall(r'\.route\("([^"]+)", (.*)', source):
         for method in re.findall(r"\b(get|post|put|delete)\(", handlers):
             yield f"route {method.upper()} {path}"
-        # From release d3cc058 on, the probes share one filter of methods.
+        # From release 0.1.3 on, the probes share one filter of methods.
         if handlers.startswith("on(methods,"):
             methods = re.findall(r"let methods = (MethodFilter::.*)", source)[0]
             yield from (f"route {method} {path}" for method in re.findall(r"MethodFilter::(\w+)", methods))
@@ -135,7 +135,7 @@ def metrics(pages: dict[str, str], source: str) -> Iterator[str]:
         for name, labels in re.findall(r"^(\w+)(?:\{(.*)\})? ", text, re.M):
             shown.add(name.removesuffix("_count"))
             yield " ".join(["series", page, name, *sorted(re.findall(r'(\w+)="', labels))])
-    # Releases up to 7a7473f describe their metrics in tuples, and later ones by calls.
+    # Releases up to 0.1.1 describe their metrics in tuples, and later ones by calls.
     described = re.findall(r'"(aspen_\w+)",\s*Kind::', source)
     for name in described + re.findall(r'\b(?:counter|gauge|histogram)\(\s*"(\w+)"', source):
         if name not in shown:
@@ -165,7 +165,7 @@ def main() -> None:
     source, manual = "\n".join(files.values()), (checkout / "docs/http-api.md").read_text()
     if (second_page := checkout / "docs/http-admin.md").exists():
         manual += second_page.read_text()
-    # Releases up to 7a7473f list the error codes in the manual of the HTTP API.
+    # Releases up to 0.1.1 list the error codes in the manual of the HTTP API.
     reference = checkout / "docs/reference/errors.md"
     codes = reference.read_text() if reference.exists() else manual
     printed = output(node, "--print-config")

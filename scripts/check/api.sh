@@ -4,7 +4,7 @@
 # are exhaustive. CONTRIBUTING.md has the rules, under "Compatibility".
 #
 #   scripts/check/api.sh           against every release that has the crates, which it takes from git's history
-#   scripts/check/api.sh COMMIT    against one commit or tag, such as 7a7473f
+#   scripts/check/api.sh COMMIT    against one commit or tag, such as 7a7473f (release 0.1.1)
 #
 # It builds in the directory `api` of the target directory, and keeps the JSON of releases there. Needs git and
 # Python 3.11.
@@ -12,9 +12,10 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
-# Release 9a7cb37 has none of the crates. Its programs are in tests/fixtures/programs-9a7cb37.
+# Release 0.1.0 has none of the crates. Its programs are in tests/fixtures/programs-9a7cb37.
+# These are the commits of 0.1.1 to 0.1.5.
 RELEASES=(7a7473f e7f28e7 d3cc058 cd91eba 5da5aa8)
-# The last release that broke programs. It never moves: no later break is accepted.
+# Release 0.1.3 was the last that broke programs. The baseline never moves: no later break is accepted.
 BASELINE=d3cc058
 TOOLS=scripts/check/api
 
@@ -28,7 +29,7 @@ for release in "$BASELINE" "${RELEASES[@]}"; do
     echo "$release is not a commit. A shallow clone needs: git fetch --unshallow" >&2
     exit 2
   elif ! git cat-file -e "$release:src/client/Cargo.toml" 2>/dev/null; then
-    echo "$release has no crate aspen-client. The first release that has it is 7a7473f" >&2
+    echo "$release has no crate aspen-client. The first release that has it is 0.1.1" >&2
     exit 2
   fi
 done

@@ -1,4 +1,4 @@
-"""The scenario of tests/e2e/migration/run.sh. Its arguments are the aspen-node of 9a7cb37 and the number of keys."""
+"""The scenario of tests/e2e/migration/run.sh. Its arguments are the aspen-node of 0.1.0 and the number of keys."""
 
 import json
 import os
@@ -28,7 +28,7 @@ SHORT_RUN_SETTINGS = "storage_options.checkpoint_interval_ms = 200\nraft.snapsho
 
 
 class OldAspen(Aspen):
-    """Release 9a7cb37 has no API of etcd."""
+    """Release 0.1.0 has no API of etcd."""
 
     def _serves(self, member: int) -> bool:
         self.programs[member].assert_running()
@@ -171,7 +171,7 @@ def assert_holds(store: Aspen, member: int, expected: dict[str, int]) -> None:
 
 
 def play(old_program: str, keys: int) -> None:
-    with phase(f"three members of 9a7cb37 store {keys} keys"):
+    with phase(f"three members of 0.1.0 store {keys} keys"):
         store = OldAspen(Host(os.getpid()), settings=SHORT_RUN_SETTINGS if keys < 100_000 else "", program=old_program)
         writes = Writes(store)
         with ThreadPoolExecutor(FILL_WRITERS_COUNT) as pool:

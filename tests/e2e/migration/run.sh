@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Fills three members of a real build of release 9a7cb37, kills them under load so that their logs differ, and starts this
+# Fills three members of a real build of release 0.1.0, kills them under load so that their logs differ, and starts this
 # build on their data directories. It checks every acknowledged write on every member, and that the members agree, and
 # prints the time and the peak memory of the migration.
 #
-#   tests/e2e/migration/run.sh                 with a million keys; it builds 9a7cb37 from git's history
+#   tests/e2e/migration/run.sh                 with a million keys; it builds 0.1.0 from git's history
 #   tests/e2e/migration/run.sh --keys COUNT    with another number of keys
 #   tests/e2e/migration/run.sh DIRECTORY       from the aspen-node in this directory
 #

@@ -1,6 +1,6 @@
 """Wrote tests/fixtures/release-9a7cb37/checkpoints.tar.gz, which is never rewritten.
 
-Its arguments are the aspen-node of release 9a7cb37 and the archive. The node runs writes that later releases decide
+Its arguments are the aspen-node of release 0.1.0 and the archive. The node runs writes that later releases decide
 differently. The archive holds its complete log, and its state after each stage.
 """
 

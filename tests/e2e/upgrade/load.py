@@ -14,7 +14,7 @@ from host import wait_for
 from stores import Store
 
 PREFIX = b"load/"
-# It keeps the history below the 100,000 revisions at which 7a7473f compacts by itself.
+# It keeps the history below the 100,000 revisions at which 0.1.1 compacts by itself.
 WRITE_PAUSE_S = 0.02
 # A writer also pauses for as long as its write took, up to this limit. On a slow machine the leader's updater could
 # otherwise win every comparison, and starve the others.

@@ -247,7 +247,7 @@ def revoke_large_lease(client: Client) -> None:
     try:
         client.call_retried("LeaseRevoke", ID=lease)
     except grpc.RpcError as error:
-        # A retry gets this answer, and so may the first attempt on 7a7473f.
+        # A retry gets this answer, and so may the first attempt on 0.1.1.
         assert error.code() == grpc.StatusCode.NOT_FOUND, error
     wait_for("the keys of the lease to be deleted", lambda: client.count(LEASED) == 0)
 

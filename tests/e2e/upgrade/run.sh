@@ -5,8 +5,8 @@
 # version rises only when the upgrade is finalized. From a build that already has the newest cluster version, the
 # downgrade window and the rise are not tested. From a release before 0.1.3, no member is wiped.
 #
-#   tests/e2e/upgrade/run.sh              from 5da5aa8, which it builds from git's history in the target directory
-#   tests/e2e/upgrade/run.sh COMMIT       from another commit or tag, such as d3cc058
+#   tests/e2e/upgrade/run.sh              from 0.1.5, which it builds from git's history in the target directory
+#   tests/e2e/upgrade/run.sh COMMIT       from another commit or tag, such as d3cc058 (release 0.1.3)
 #   tests/e2e/upgrade/run.sh DIRECTORY    from the aspen-node in this directory
 #
 # Needs root or user namespaces. ASPEN_BINARIES is a directory with the aspen-node and aspen to upgrade to; without it
