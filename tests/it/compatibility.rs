@@ -10,12 +10,15 @@ mod releases;
 use std::fs;
 use std::path::Path;
 
-/// The name of each release, with the text of one of its fixtures.
+use crate::support::releases::version_of;
+
+/// The version of each release, with the text of one of its fixtures.
 fn of_each_release(file: &str) -> Vec<(String, String)> {
     let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
     let mut releases = Vec::new();
     for entry in fs::read_dir(fixtures).unwrap().map(Result::unwrap) {
-        if let Some(release) = entry.file_name().to_str().unwrap().strip_prefix("release-") {
+        if let Some(commit) = entry.file_name().to_str().unwrap().strip_prefix("release-") {
+            let release = version_of(commit);
             let text = fs::read_to_string(entry.path().join(file));
             releases.push((
                 release.to_owned(),

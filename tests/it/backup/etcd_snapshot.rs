@@ -13,7 +13,7 @@ use sha2::{Digest, Sha256};
 use crate::support::bearer::{post, text};
 use crate::support::cluster::Cluster;
 use crate::support::node::{Node, coverage_file};
-use crate::support::{skipped, wait_until};
+use crate::support::{releases, skipped, wait_until};
 
 const TOKEN: &str = "the-token-of-this-node";
 
@@ -125,11 +125,11 @@ async fn snapshot_that_is_cut_or_corrupt_changes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn file_that_etcdctl_saved_from_7a7473f_is_restored() {
+async fn file_that_etcdctl_saved_from_0_1_1_is_restored() {
     let cluster = Cluster::start(1, &[]).await;
     let (node, file) = (&cluster.nodes[0], cluster.dir().join("old.db"));
     // That release sent its backup, zeros up to a whole sector, and the checksum.
-    let mut saved = fs::read(fixture("release-7a7473f/backup.aspen")).unwrap();
+    let mut saved = fs::read(releases::fixture("0.1.1/backup.aspen")).unwrap();
     saved.resize(saved.len().next_multiple_of(512), 0);
     let checksum = Sha256::digest(&saved);
     fs::write(&file, [&saved[..], &checksum[..]].concat()).unwrap();

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use crate::support::cluster::Cluster;
 use crate::support::node::{Node, coverage_file};
-use crate::support::{eventually, noise};
+use crate::support::{eventually, noise, releases};
 
 /// Keys that take up several chunks of a backup together.
 const KEYS: u64 = 40;
@@ -354,9 +354,9 @@ fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(name)
 }
 
-/// Compares all keys with those that the backup of 9a7cb37 holds.
-async fn assert_holds_keys_of_9a7cb37(node: &Node) {
-    let expected = fs::read(fixture("release-9a7cb37/expected.json")).unwrap();
+/// Compares all keys with those that the backup of 0.1.0 holds.
+async fn assert_holds_keys_of_0_1_0(node: &Node) {
+    let expected = fs::read(releases::fixture("0.1.0/expected.json")).unwrap();
     let mut expected = serde_json::from_slice::<Value>(&expected).unwrap()["kvs"].take();
     let page = node.client().range(KeyRange::all()).await.unwrap();
     for kv in expected.as_array_mut().unwrap() {
@@ -371,9 +371,9 @@ async fn assert_holds_keys_of_9a7cb37(node: &Node) {
     assert_eq!(found.collect::<Value>(), expected);
 }
 
-/// The steps that restore the backup of 9a7cb37 with its chunks as they are in the file, as that release sends them.
-fn steps_of_9a7cb37() -> Vec<Value> {
-    let file = fs::read(fixture("release-9a7cb37/backup.aspen")).unwrap();
+/// The steps that restore the backup of 0.1.0 with its chunks as they are in the file, as that release sends them.
+fn steps_of_0_1_0() -> Vec<Value> {
+    let file = fs::read(releases::fixture("0.1.0/backup.aspen")).unwrap();
     let word = |at: usize| u32::from_le_bytes(file[at..at + 4].try_into().unwrap());
     let id = uuid::Uuid::new_v4();
     let mut steps = vec![json!({ "begin": { "id": id, "revision": 142, "replace": true } })];
@@ -391,42 +391,42 @@ fn steps_of_9a7cb37() -> Vec<Value> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn steps_of_9a7cb37_restore_its_backup_through_any_members() {
+async fn steps_of_0_1_0_restore_its_backup_through_any_members() {
     let cluster = Cluster::start(2, &[]).await;
     let mut revision = 0;
-    for (step, node) in steps_of_9a7cb37().iter().zip(cluster.nodes.iter().cycle()) {
+    for (step, node) in steps_of_0_1_0().iter().zip(cluster.nodes.iter().cycle()) {
         revision = node.post("/restore", step).ok()["revision"].as_u64().unwrap();
     }
     for node in &cluster.nodes {
-        assert_holds_keys_of_9a7cb37(node).await;
+        assert_holds_keys_of_0_1_0(node).await;
     }
     let moved = cluster.nodes[0].post("/restore", &json!({ "move_on": { "id": uuid::Uuid::new_v4() } })).ok();
     assert_eq!(moved["revision"], revision + 1_000_000_000);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn backup_of_9a7cb37_is_checked_and_restored_also_in_a_cluster_of_version_1() {
+async fn backup_of_0_1_0_is_checked_and_restored_also_in_a_cluster_of_version_1() {
     let base = tempfile::tempdir().unwrap();
     let mut node = Node::new(1, base.path(), &[]).without_id();
     fs::create_dir(&node.dir).unwrap();
     let mut tar = Command::new("tar");
-    tar.args(["--no-same-owner", "-xzf"]).arg(fixture("release-7a7473f/data-dir.tar.gz"));
+    tar.args(["--no-same-owner", "-xzf"]).arg(releases::fixture("0.1.1/data-dir.tar.gz"));
     assert!(tar.arg("-C").arg(&node.dir).status().unwrap().success());
     node.start_serving();
 
-    println!("a member of 7a7473f could not apply an old chunk");
-    let steps = steps_of_9a7cb37();
+    println!("a member of 0.1.1 could not apply an old chunk");
+    let steps = steps_of_0_1_0();
     node.post("/restore", &steps[0]).ok();
     let refused = node.post("/restore", &steps[1]);
     assert!(refused.body.contains("requires cluster version 2"), "{refused:?}");
 
     println!("the command converts the chunks before it sends them");
-    let (address, file) = (node.http().to_string(), fixture("release-9a7cb37/backup.aspen"));
+    let (address, file) = (node.http().to_string(), releases::fixture("0.1.0/backup.aspen"));
     let checked = output_of(aspen_at(&address, &["backup", "--check", path(&file)])).await;
     assert_ends(&checked, 0, &["289 keys at revision 142"]);
     let restored = output_of(aspen_at(&address, &["restore", path(&file), "--replace"])).await;
     assert_ends(&restored, 0, &["restored 289 keys"]);
-    assert_holds_keys_of_9a7cb37(&node).await;
+    assert_holds_keys_of_0_1_0(&node).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

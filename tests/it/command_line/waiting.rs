@@ -1,4 +1,4 @@
-//! How long a command waits for a node. Scripts that were written against 9a7cb37 rely on that wait.
+//! How long a command waits for a node. Scripts that were written against 0.1.0 rely on that wait.
 
 use std::process::{Command, Stdio};
 

@@ -1,4 +1,4 @@
-//! Behaviour that programs of 9a7cb37 rely on, and that neither its examples nor its interface list show.
+//! Behaviour that programs of 0.1.0 rely on, and that neither its examples nor its interface list show.
 
 use serde_json::{Value, json};
 

@@ -13,7 +13,7 @@ const PROSE: [&str; 4] = ["message", "action", "detail", "reason"];
 
 /// A new store of this release was at revision 0. etcd's clients need it to be at 1, so every revision that the store
 /// assigns is one higher.
-const COUNTS_FROM_ZERO: &str = "9a7cb37";
+const COUNTS_FROM_ZERO: &str = "0.1.0";
 
 /// A text in the documented replies of a release that differs today.
 struct Difference {
@@ -25,50 +25,30 @@ struct Difference {
 const DIFFERENCES: &[Difference] = &[
     // The limit is 6 MiB, so the example's 5 MB of zeros are read, and refused as JSON.
     Difference {
-        release: "9a7cb37",
+        release: "0.1.0",
         documented: r#""code":"body_too_large","message":"the body has more than the 4194304 bytes that a request may have","action":"split the request into smaller ones","details":{"max_bytes":4194304}"#,
         today: r#""code":"bad_json""#,
     },
     // A new cluster has the newest version, and its members support it.
+    Difference { release: "0.1.1", documented: r#""cluster_version":1"#, today: r#""cluster_version":…"# },
     Difference {
-        release: "7a7473f", documented: r#""cluster_version":1"#, today: r#""cluster_version":…"#
+        release: "0.1.1", documented: r#""supports_version":1"#, today: r#""supports_version":…"#
     },
+    Difference { release: "0.1.2", documented: r#""cluster_version":3"#, today: r#""cluster_version":…"# },
     Difference {
-        release: "7a7473f",
-        documented: r#""supports_version":1"#,
-        today: r#""supports_version":…"#,
+        release: "0.1.2", documented: r#""supports_version":3"#, today: r#""supports_version":…"#
     },
+    Difference { release: "0.1.3", documented: r#""cluster_version":4"#, today: r#""cluster_version":…"# },
     Difference {
-        release: "e7f28e7", documented: r#""cluster_version":3"#, today: r#""cluster_version":…"#
+        release: "0.1.3", documented: r#""supports_version":4"#, today: r#""supports_version":…"#
     },
+    Difference { release: "0.1.4", documented: r#""cluster_version":5"#, today: r#""cluster_version":…"# },
     Difference {
-        release: "e7f28e7",
-        documented: r#""supports_version":3"#,
-        today: r#""supports_version":…"#,
+        release: "0.1.4", documented: r#""supports_version":5"#, today: r#""supports_version":…"#
     },
+    Difference { release: "0.1.5", documented: r#""cluster_version":5"#, today: r#""cluster_version":…"# },
     Difference {
-        release: "d3cc058", documented: r#""cluster_version":4"#, today: r#""cluster_version":…"#
-    },
-    Difference {
-        release: "d3cc058",
-        documented: r#""supports_version":4"#,
-        today: r#""supports_version":…"#,
-    },
-    Difference {
-        release: "cd91eba", documented: r#""cluster_version":5"#, today: r#""cluster_version":…"#
-    },
-    Difference {
-        release: "cd91eba",
-        documented: r#""supports_version":5"#,
-        today: r#""supports_version":…"#,
-    },
-    Difference {
-        release: "5da5aa8", documented: r#""cluster_version":5"#, today: r#""cluster_version":…"#
-    },
-    Difference {
-        release: "5da5aa8",
-        documented: r#""supports_version":5"#,
-        today: r#""supports_version":…"#,
+        release: "0.1.5", documented: r#""supports_version":5"#, today: r#""supports_version":…"#
     },
 ];
 
@@ -178,7 +158,7 @@ fn only_further_fields_and_other_wording_are_compatible() {
 
 #[test]
 fn the_lag_may_be_any_number() {
-    let fits_lag = |reply| is_compatible("d3cc058", r#"{"lag_entries":0}"#, reply);
+    let fits_lag = |reply| is_compatible("0.1.3", r#"{"lag_entries":0}"#, reply);
     assert!(fits_lag(r#"{"lag_entries":1}"#) && !fits_lag(r#"{"lag_entries":"1"}"#) && !fits_lag("{}"));
 }
 

@@ -36,15 +36,15 @@ const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 const KINDS: [&str; 9] =
     ["command", "flag", "setting", "route", "error", "series", "metric", "log-target", "nixos-option"];
 
-/// Lines of 9a7cb37 that 7a7473f contradicts. The upgrade notes name each of them.
+/// Lines of 0.1.0 that 0.1.1 contradicts. The upgrade notes name each of them.
 const SUPERSEDED: [&str; 4] = [
-    // An error has one code, and 7a7473f documents `request_too_large` for the same requests.
+    // An error has one code, and 0.1.1 documents `request_too_large` for the same requests.
     "error command_too_large 413",
     // Permissions decide whether a client over iroh may restore, and a refusal is `permission_denied`.
     "error not_over_iroh 403",
     // A compaction takes effect at once and is purged in the background, so `aspen compact` never has to be run again.
     "error unfinished",
-    // A command that cannot open its iroh endpoint reports `unreachable`, as `aspen connect` does in 7a7473f.
+    // A command that cannot open its iroh endpoint reports `unreachable`, as `aspen connect` does in 0.1.1.
     "error no_socket",
 ];
 

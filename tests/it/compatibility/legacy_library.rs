@@ -1,4 +1,4 @@
-//! Programs written against release 9a7cb37: its two examples, each method of its clients, and `aspen bench --iroh`.
+//! Programs written against release 0.1.0: its two examples, each method of its clients, and `aspen bench --iroh`.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -67,7 +67,7 @@ async fn node_with_client_key() -> (Cluster, PathBuf, NodeTicket) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn both_examples_of_9a7cb37_run_unchanged() {
+async fn both_examples_of_0_1_0_run_unchanged() {
     let (cluster, key_file, ticket) = node_with_client_key().await;
     let said = Box::pin(iroh_example::run(&key_file, &ticket)).await.unwrap();
     assert_eq!(said, "node 1 has \"hello\" since revision 2");

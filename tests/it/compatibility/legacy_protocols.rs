@@ -16,23 +16,26 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::support::cluster::Cluster;
 use crate::support::node::{Node, free_udp_port};
+use crate::support::releases::commit_of;
 use crate::support::tunnel::keygen;
 use crate::support::{PATIENCE, wait_until};
 
-const ALPNS_OF_9A7CB37: &[&str] =
+const ALPNS_OF_0_1_0: &[&str] =
     &["aspen/raft/1", "aspen/snapshot/1", "aspen/client/1", "aspen/join/1", "aspen/actor/1"];
-const ALPNS_OF_7A7473F: &[&str] =
+const ALPNS_OF_0_1_1: &[&str] =
     &["aspen/raft/1", "aspen/snapshot/1", "aspen/client/1", "aspen/join/1", "aspen/agent/1"];
 
 const OLD: &str = "Aspen 0.1.0 (protocol version 1)";
 const NEW: &str = "a later build (protocol version 2)";
 const UPGRADE: &str = "stop all members, then start the later build";
 
-/// A recorded first message, after its length.
-fn recorded(name: &str) -> Vec<u8> {
+/// A recorded first message, such as `0.1.1 hello`, after its length.
+fn recorded(message: &str) -> Vec<u8> {
+    let (version, kind) = message.split_once(' ').unwrap();
+    let label = format!("{} {kind}: ", commit_of(version));
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/first-messages.txt");
     let text = std::fs::read_to_string(path).unwrap();
-    let hex = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": ")).unwrap();
+    let hex = text.lines().find_map(|line| line.strip_prefix(label.as_str())).unwrap();
     postcard::to_stdvec(&data_encoding::HEXLOWER.decode(hex.as_bytes()).unwrap()).unwrap()
 }
 
@@ -91,16 +94,16 @@ impl Callee {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn callers_of_9a7cb37_are_told_both_versions_and_what_to_do() {
+async fn callers_of_0_1_0_are_told_both_versions_and_what_to_do() {
     let (dir, member) = (tempfile::tempdir().unwrap(), SecretKey::generate());
     let declared = ticket_of(&member, free_udp_port()).to_string();
     let mut node = Node::new(1, dir.path(), &["--peer", &declared]);
     node.start();
     let stranger = SecretKey::generate;
     for (key, alpn, message, says) in [
-        (member, "aspen/raft/1", "9a7cb37 hello", ["node 2 runs Aspen", UPGRADE]),
-        (stranger(), "aspen/join/1", "9a7cb37 join", ["the new node runs Aspen", UPGRADE]),
-        (stranger(), "aspen/client/1", "9a7cb37 client", ["the client was built", "unchanged source"]),
+        (member, "aspen/raft/1", "0.1.0 hello", ["node 2 runs Aspen", UPGRADE]),
+        (stranger(), "aspen/join/1", "0.1.0 join", ["the new node runs Aspen", UPGRADE]),
+        (stranger(), "aspen/client/1", "0.1.0 client", ["the client was built", "unchanged source"]),
     ] {
         let (endpoint, connection, _reply) = send(&node, key, alpn, message).await;
         let closed = timeout(PATIENCE, connection.closed()).await.unwrap();
@@ -114,7 +117,7 @@ async fn callers_of_9a7cb37_are_told_both_versions_and_what_to_do() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn callers_of_7a7473f_are_answered_under_the_old_number() {
+async fn callers_of_0_1_1_are_answered_under_the_old_number() {
     let (dir, member) = (tempfile::tempdir().unwrap(), SecretKey::generate());
     let (key_file, public_key) = keygen(dir.path(), "client.key");
     let client = secret_file::read(key_file.as_ref(), None).unwrap().to_key().unwrap();
@@ -123,9 +126,9 @@ async fn callers_of_7a7473f_are_answered_under_the_old_number() {
     node.start();
     // The replies begin with `Ok`, with `Err` for the ticket of another cluster, and with "has no leader".
     for (key, alpn, message, first_byte) in [
-        (member, "aspen/raft/1", "7a7473f hello", 0),
-        (SecretKey::generate(), "aspen/join/1", "7a7473f join", 1),
-        (client, "aspen/client/1", "7a7473f client", 0),
+        (member, "aspen/raft/1", "0.1.1 hello", 0),
+        (SecretKey::generate(), "aspen/join/1", "0.1.1 join", 1),
+        (client, "aspen/client/1", "0.1.1 client", 0),
     ] {
         let (endpoint, _connection, mut reply) = send(&node, key, alpn, message).await;
         let mut byte = [0x80];
@@ -140,16 +143,16 @@ async fn callers_of_7a7473f_are_answered_under_the_old_number() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_of_9a7cb37_gets_no_hello_and_later_ones_get_it_under_their_number() {
+async fn a_node_of_0_1_0_gets_no_hello_and_later_ones_get_it_under_their_number() {
     let cluster = Cluster::start(1, &[]).await;
     let add = async |callee: &Callee| {
         cluster.client().add_learner(callee.ticket.to_string()).await.unwrap_err().to_string()
     };
-    let mut old = Callee::start(ALPNS_OF_9A7CB37).await;
+    let mut old = Callee::start(ALPNS_OF_0_1_0).await;
     assert_says(&add(&old).await, &["node 2 runs Aspen", OLD, NEW, UPGRADE]);
     assert!(old.spoken.try_recv().is_err(), "it would misread the hello");
 
-    for (alpns, expected) in [(ALPNS_OF_7A7473F, "aspen/raft/1"), (&["aspen/raft/2"][..], "aspen/raft/2")] {
+    for (alpns, expected) in [(ALPNS_OF_0_1_1, "aspen/raft/1"), (&["aspen/raft/2"][..], "aspen/raft/2")] {
         let mut later = Callee::start(alpns).await;
         assert!(!add(&later).await.contains(" 0.1.0"));
         assert_eq!(later.spoken.try_recv().unwrap(), expected);
@@ -157,8 +160,8 @@ async fn a_node_of_9a7cb37_gets_no_hello_and_later_ones_get_it_under_their_numbe
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_node_and_a_client_report_a_cluster_of_9a7cb37() {
-    let (dir, old) = (tempfile::tempdir().unwrap(), Callee::start(ALPNS_OF_9A7CB37).await);
+async fn a_new_node_and_a_client_report_a_cluster_of_0_1_0() {
+    let (dir, old) = (tempfile::tempdir().unwrap(), Callee::start(ALPNS_OF_0_1_0).await);
     let (cluster_id, members) = (ClusterId(uuid::Uuid::new_v4()), vec![old.ticket.0.clone()]);
     let ticket = JoinTicket { cluster_id, members, secret: JoinSecret::random() }.to_string();
     let mut node = Node::new(3, dir.path(), &["--join", &ticket]).without_id();

@@ -2,10 +2,10 @@
 //!
 //! Each `tests/fixtures/release-*` was written by that release and is never rewritten: a data directory after a clean
 //! stop, one after `kill -9`, a backup, and what they hold (`expected*.json`). Its secrets are for tests alone.
-//! Release e7f28e7 also has a backup with a value that is stored in several rows, and a snapshot in etcd's format.
-//! From release d3cc058 on, each also has a backup chain, and its data has compressed values and times of revisions.
-//! From release cd91eba on, each also has an export, its backups are compressed, and its log has a lineage.
-//! Release 5da5aa8 has the same formats, but openraft 0.10.2 and redb 5 wrote them.
+//! Release 0.1.2 also has a backup with a value that is stored in several rows, and a snapshot in etcd's format.
+//! From release 0.1.3 on, each also has a backup chain, and its data has compressed values and times of revisions.
+//! From release 0.1.4 on, each also has an export, its backups are compressed, and its log has a lineage.
+//! Release 0.1.5 has the same formats, but openraft 0.10.2 and redb 5 wrote them.
 
 mod backup;
 mod chain;
@@ -13,7 +13,7 @@ mod export;
 mod upgrade;
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -27,14 +27,10 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::support::node::Node;
+use crate::support::releases::{commit_of, fixture};
 
 /// The error code of gRPC for a compacted revision.
 const OUT_OF_RANGE: u64 = 11;
-
-/// A file of a release, such as `7a7473f/backup.aspen`.
-fn fixture(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/fixtures/release-{name}"))
-}
 
 fn read_json(name: &str) -> Value {
     serde_json::from_slice(&fs::read(fixture(name)).unwrap()).unwrap()
@@ -49,12 +45,12 @@ fn expected_after_kill(release: &str) -> Value {
     expected
 }
 
-/// Reads an expected file of d3cc058 or a later release, and adds what its samples hold but the file leaves out.
+/// Reads an expected file of 0.1.3 or a later release, and adds what its samples hold but the file leaves out.
 fn expected_of(release: &str, file: &str) -> Value {
     let (cluster_id, cluster_version) = match release {
-        "d3cc058" => ("2b7034a7-5d0b-4891-81d7-781d9293868f", 4),
-        "cd91eba" => ("ee9b8c5a-178a-49b9-ab36-4b21504f12bf", 5),
-        "5da5aa8" => ("94f16037-7041-44ee-ae41-0041ea2d9cde", 5),
+        "0.1.3" => ("2b7034a7-5d0b-4891-81d7-781d9293868f", 4),
+        "0.1.4" => ("ee9b8c5a-178a-49b9-ab36-4b21504f12bf", 5),
+        "0.1.5" => ("94f16037-7041-44ee-ae41-0041ea2d9cde", 5),
         _ => panic!("the cluster of {release} is not listed"),
     };
     let mut expected = read_json(&format!("{release}/{file}"));
@@ -148,7 +144,8 @@ fn assert_identity(node: &Node, expected: &Value) {
     }
     assert_eq!(status["members"][0]["public_key"], expected["public_key"]);
     // A migration removes the snapshot, and writes another one only if the log is purged.
-    let is_migrated = expected["made_by"].as_str().is_some_and(|commit| commit.starts_with("9a7cb37"));
+    let is_migrated =
+        expected["made_by"].as_str().is_some_and(|commit| commit.starts_with(commit_of("0.1.0")));
     for field in ["last_log_index"].into_iter().chain((!is_migrated).then_some("snapshot_index")) {
         assert!(number(&status[field]) >= number(&expected[field]), "{field} in {status}");
     }
@@ -230,7 +227,7 @@ fn assert_access(node: &Node, expected: &Value) {
 
 /// Enables authentication, without which no password is checked.
 fn assert_passwords(node: &Node, expected: &Value) {
-    // Authentication requires the user `root`, which the samples from d3cc058 on do not have.
+    // Authentication requires the user `root`, which the samples from 0.1.3 on do not have.
     if expected["users"]["root"].is_null() {
         etcd(node, "auth/user/add", &json!({ "name": "root", "password": "root-password" }));
         etcd(node, "auth/user/grant", &json!({ "user": "root", "role": "root" }));
@@ -274,7 +271,7 @@ fn assert_holds(node: &Node, expected: &Value) {
     assert_compaction(node, expected);
     assert_retry_is_replayed(node, expected);
     assert_leases(node, list(&expected["leases"]));
-    // Release 9a7cb37 had no users.
+    // Release 0.1.0 had no users.
     if expected["users"].is_object() {
         assert_access(node, expected);
     }
@@ -318,7 +315,7 @@ fn assert_opens(archive: &str, expected: &Value) {
     assert_ticket_is_stored(&node.dir, expected);
 }
 
-/// From d3cc058 on, the expected files have times of revisions, but no log indexes or tickets.
+/// From 0.1.3 on, the expected files have times of revisions, but no log indexes or tickets.
 fn assert_opens_with_times(archive: &str, expected: &Value) {
     let base = tempfile::tempdir().unwrap();
     let mut node = unpacked(archive, base.path());
@@ -349,78 +346,69 @@ fn assert_opens_with_times(archive: &str, expected: &Value) {
 }
 
 #[test]
-fn the_data_directory_of_a_stopped_5da5aa8_opens_intact() {
-    assert_opens_with_times("5da5aa8/data-dir.tar.gz", &expected_of("5da5aa8", "expected.json"));
+fn the_data_directory_of_a_stopped_0_1_5_opens_intact() {
+    assert_opens_with_times("0.1.5/data-dir.tar.gz", &expected_of("0.1.5", "expected.json"));
 }
 
 #[test]
-fn the_data_directory_of_a_killed_5da5aa8_opens_intact() {
-    assert_opens_with_times(
-        "5da5aa8/data-dir-killed.tar.gz",
-        &expected_of("5da5aa8", "expected-killed.json"),
-    );
+fn the_data_directory_of_a_killed_0_1_5_opens_intact() {
+    assert_opens_with_times("0.1.5/data-dir-killed.tar.gz", &expected_of("0.1.5", "expected-killed.json"));
 }
 
 #[test]
-fn the_data_directory_of_a_stopped_cd91eba_opens_intact() {
-    assert_opens_with_times("cd91eba/data-dir.tar.gz", &expected_of("cd91eba", "expected.json"));
+fn the_data_directory_of_a_stopped_0_1_4_opens_intact() {
+    assert_opens_with_times("0.1.4/data-dir.tar.gz", &expected_of("0.1.4", "expected.json"));
 }
 
 #[test]
-fn the_data_directory_of_a_killed_cd91eba_opens_intact() {
-    assert_opens_with_times(
-        "cd91eba/data-dir-killed.tar.gz",
-        &expected_of("cd91eba", "expected-killed.json"),
-    );
+fn the_data_directory_of_a_killed_0_1_4_opens_intact() {
+    assert_opens_with_times("0.1.4/data-dir-killed.tar.gz", &expected_of("0.1.4", "expected-killed.json"));
 }
 
 #[test]
-fn the_data_directory_of_a_stopped_d3cc058_opens_intact() {
-    assert_opens_with_times("d3cc058/data-dir.tar.gz", &expected_of("d3cc058", "expected.json"));
+fn the_data_directory_of_a_stopped_0_1_3_opens_intact() {
+    assert_opens_with_times("0.1.3/data-dir.tar.gz", &expected_of("0.1.3", "expected.json"));
 }
 
 #[test]
-fn the_data_directory_of_a_killed_d3cc058_opens_intact() {
-    assert_opens_with_times(
-        "d3cc058/data-dir-killed.tar.gz",
-        &expected_of("d3cc058", "expected-killed.json"),
-    );
+fn the_data_directory_of_a_killed_0_1_3_opens_intact() {
+    assert_opens_with_times("0.1.3/data-dir-killed.tar.gz", &expected_of("0.1.3", "expected-killed.json"));
 }
 
 #[tokio::test]
-async fn the_data_directory_of_a_stopped_e7f28e7_opens_intact() {
-    assert_opens("e7f28e7/data-dir.tar.gz", &read_json("e7f28e7/expected.json"));
+async fn the_data_directory_of_a_stopped_0_1_2_opens_intact() {
+    assert_opens("0.1.2/data-dir.tar.gz", &read_json("0.1.2/expected.json"));
 }
 
 #[tokio::test]
-async fn the_data_directory_of_a_killed_e7f28e7_opens_intact() {
-    assert_opens("e7f28e7/data-dir-killed.tar.gz", &expected_after_kill("e7f28e7"));
+async fn the_data_directory_of_a_killed_0_1_2_opens_intact() {
+    assert_opens("0.1.2/data-dir-killed.tar.gz", &expected_after_kill("0.1.2"));
 }
 
 #[tokio::test]
-async fn the_data_directory_of_a_stopped_7a7473f_opens_intact() {
-    assert_opens("7a7473f/data-dir.tar.gz", &read_json("7a7473f/expected.json"));
+async fn the_data_directory_of_a_stopped_0_1_1_opens_intact() {
+    assert_opens("0.1.1/data-dir.tar.gz", &read_json("0.1.1/expected.json"));
 }
 
 #[tokio::test]
-async fn the_data_directory_of_a_killed_7a7473f_opens_intact() {
-    assert_opens("7a7473f/data-dir-killed.tar.gz", &expected_after_kill("7a7473f"));
+async fn the_data_directory_of_a_killed_0_1_1_opens_intact() {
+    assert_opens("0.1.1/data-dir-killed.tar.gz", &expected_after_kill("0.1.1"));
 }
 
 #[tokio::test]
-async fn the_data_directory_of_a_stopped_9a7cb37_opens_intact() {
-    assert_opens("9a7cb37/data-dir.tar.gz", &read_json("9a7cb37/expected.json"));
+async fn the_data_directory_of_a_stopped_0_1_0_opens_intact() {
+    assert_opens("0.1.0/data-dir.tar.gz", &read_json("0.1.0/expected.json"));
 }
 
 #[tokio::test]
-async fn the_data_directory_of_a_killed_9a7cb37_opens_intact() {
-    assert_opens("9a7cb37/data-dir-killed.tar.gz", &expected_after_kill("9a7cb37"));
+async fn the_data_directory_of_a_killed_0_1_0_opens_intact() {
+    assert_opens("0.1.0/data-dir-killed.tar.gz", &expected_after_kill("0.1.0"));
 }
 
 #[tokio::test]
-async fn the_offline_tools_recognize_a_data_directory_of_9a7cb37() {
+async fn the_offline_tools_recognize_a_data_directory_of_0_1_0() {
     let base = tempfile::tempdir().unwrap();
-    let mut node = unpacked("9a7cb37/data-dir-killed.tar.gz", base.path());
+    let mut node = unpacked("0.1.0/data-dir-killed.tar.gz", base.path());
     let dir = node.dir.clone();
     let tool = |words: &[&str]| {
         output_of(Command::new(env!("CARGO_BIN_EXE_aspen-node")).args(words).arg("--data-dir").arg(&dir))
@@ -436,7 +424,7 @@ async fn the_offline_tools_recognize_a_data_directory_of_9a7cb37() {
         assert!(files() == before, "{name} has changed a file");
     }
 
-    let expected = expected_after_kill("9a7cb37");
+    let expected = expected_after_kill("0.1.0");
     let said = tool(&["recover", "--yes"]);
     assert!(said.contains(&format!("revision {} with", expected["revision"])), "{said}");
     assert_verifies(&dir);

@@ -113,7 +113,7 @@ async fn a_linearizable_read_without_a_majority_is_refused(storage: Storage) {
 async fn a_follower_that_lags_does_not_blame_the_quorum(storage: Storage) {
     let (router, services) = three(storage).await;
     let entries = router.hold(3, RpcKind::Append);
-    // So does a leader of release 7a7473f.
+    // So does a leader of release 0.1.1.
     router.fail(1, RpcKind::LeaderRead, Failure::Lost, None);
     services[0].kv.write(put("k", "v")).await.unwrap();
     let late = get(&services[2], "k").await.unwrap_err();

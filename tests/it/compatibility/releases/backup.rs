@@ -55,25 +55,25 @@ fn assert_backup_restores(file: &Path, expected: &Value, base: &Path) -> Node {
 }
 
 #[test]
-fn a_backup_of_7a7473f_is_checked_and_restored() {
-    let (mut expected, base) = (read_json("7a7473f/expected.json"), tempfile::tempdir().unwrap());
+fn a_backup_of_0_1_1_is_checked_and_restored() {
+    let (mut expected, base) = (read_json("0.1.1/expected.json"), tempfile::tempdir().unwrap());
     // Its backups have only the leases that have keys.
     expected["leases"].as_array_mut().unwrap().retain(|lease| !list(&lease["keys"]).is_empty());
-    assert_backup_restores(&fixture("7a7473f/backup.aspen"), &expected, base.path());
+    assert_backup_restores(&fixture("0.1.1/backup.aspen"), &expected, base.path());
 }
 
 #[test]
-fn a_backup_of_e7f28e7_is_restored_with_its_users_and_clients() {
-    let (expected, base) = (read_json("e7f28e7/expected.json"), tempfile::tempdir().unwrap());
-    let node = assert_backup_restores(&fixture("e7f28e7/backup.aspen"), &expected, base.path());
+fn a_backup_of_0_1_2_is_restored_with_its_users_and_clients() {
+    let (expected, base) = (read_json("0.1.2/expected.json"), tempfile::tempdir().unwrap());
+    let node = assert_backup_restores(&fixture("0.1.2/backup.aspen"), &expected, base.path());
     assert_access(&node, &expected);
     assert_passwords(&node, &expected);
 }
 
 #[test]
-fn a_backup_of_e7f28e7_with_a_large_value_is_restored() {
-    let (expected, base) = (read_json("e7f28e7/expected.json"), tempfile::tempdir().unwrap());
-    let file = decompressed("e7f28e7/backup-large.aspen.gz", base.path());
+fn a_backup_of_0_1_2_with_a_large_value_is_restored() {
+    let (expected, base) = (read_json("0.1.2/expected.json"), tempfile::tempdir().unwrap());
+    let file = decompressed("0.1.2/backup-large.aspen.gz", base.path());
     let Restored { mut node, checked, revision } = restore(&file, base.path());
     for field in ["revision", "keys"] {
         assert_eq!(checked[field], expected["large_backup"][field], "{field}");
@@ -84,35 +84,35 @@ fn a_backup_of_e7f28e7_with_a_large_value_is_restored() {
 }
 
 #[test]
-fn a_snapshot_that_e7f28e7_wrote_for_etcd_is_restored_with_its_users_and_clients() {
-    let (expected, base) = (read_json("e7f28e7/expected.json"), tempfile::tempdir().unwrap());
+fn a_snapshot_that_0_1_2_wrote_for_etcd_is_restored_with_its_users_and_clients() {
+    let (expected, base) = (read_json("0.1.2/expected.json"), tempfile::tempdir().unwrap());
     let node =
-        assert_backup_restores(&decompressed("e7f28e7/snapshot.db.gz", base.path()), &expected, base.path());
+        assert_backup_restores(&decompressed("0.1.2/snapshot.db.gz", base.path()), &expected, base.path());
     assert_access(&node, &expected);
     assert_passwords(&node, &expected);
 }
 
 #[test]
-fn a_backup_of_d3cc058_is_restored_with_its_users() {
-    let (expected, base) = (expected_of("d3cc058", "expected.json"), tempfile::tempdir().unwrap());
-    let node = assert_backup_restores(&fixture("d3cc058/backup.aspen"), &expected, base.path());
+fn a_backup_of_0_1_3_is_restored_with_its_users() {
+    let (expected, base) = (expected_of("0.1.3", "expected.json"), tempfile::tempdir().unwrap());
+    let node = assert_backup_restores(&fixture("0.1.3/backup.aspen"), &expected, base.path());
     assert_access(&node, &expected);
     assert_passwords(&node, &expected);
 }
 
 #[test]
-fn a_compressed_backup_of_cd91eba_is_restored_with_its_users() {
-    let (expected, base) = (expected_of("cd91eba", "expected.json"), tempfile::tempdir().unwrap());
-    let node = assert_backup_restores(&fixture("cd91eba/backup.aspen"), &expected, base.path());
+fn a_compressed_backup_of_0_1_4_is_restored_with_its_users() {
+    let (expected, base) = (expected_of("0.1.4", "expected.json"), tempfile::tempdir().unwrap());
+    let node = assert_backup_restores(&fixture("0.1.4/backup.aspen"), &expected, base.path());
     assert_access(&node, &expected);
     assert_passwords(&node, &expected);
 }
 
 #[test]
-fn a_compressed_backup_of_5da5aa8_is_restored_with_its_users() {
-    let expected = expected_of("5da5aa8", "expected.json");
+fn a_compressed_backup_of_0_1_5_is_restored_with_its_users() {
+    let expected = expected_of("0.1.5", "expected.json");
     let base = tempfile::tempdir().unwrap();
-    let node = assert_backup_restores(&fixture("5da5aa8/backup.aspen"), &expected, base.path());
+    let node = assert_backup_restores(&fixture("0.1.5/backup.aspen"), &expected, base.path());
     assert_access(&node, &expected);
     assert_passwords(&node, &expected);
 }

@@ -64,29 +64,29 @@ fn assert_history_restores(release: &str, revision_flags: &[&str]) {
 }
 
 #[test]
-fn a_chain_of_d3cc058_is_checked_and_restored_with_its_leases_and_users() {
-    assert_end_restores("d3cc058");
+fn a_chain_of_0_1_3_is_checked_and_restored_with_its_leases_and_users() {
+    assert_end_restores("0.1.3");
 }
 
 #[test]
-fn a_chain_of_d3cc058_is_restored_as_of_earlier_times_and_revisions() {
-    assert_history_restores("d3cc058", &[]);
+fn a_chain_of_0_1_3_is_restored_as_of_earlier_times_and_revisions() {
+    assert_history_restores("0.1.3", &[]);
 }
 
 #[test]
-fn a_chain_of_cd91eba_is_checked_and_restored_with_its_leases_and_users() {
-    assert_end_restores("cd91eba");
+fn a_chain_of_0_1_4_is_checked_and_restored_with_its_leases_and_users() {
+    assert_end_restores("0.1.4");
 }
 
 #[test]
-fn a_chain_of_cd91eba_is_restored_as_of_earlier_times_and_revisions() {
+fn a_chain_of_0_1_4_is_restored_as_of_earlier_times_and_revisions() {
     // Revision 61 is in a hole, in which only the keys are known.
-    assert_history_restores("cd91eba", &["--users", "skip"]);
+    assert_history_restores("0.1.4", &["--users", "skip"]);
 }
 
 #[test]
-fn a_hole_in_a_chain_of_cd91eba_is_reported_and_refuses_a_restore_of_users() {
-    let (chain, base) = (chain_of("cd91eba"), tempfile::tempdir().unwrap());
+fn a_hole_in_a_chain_of_0_1_4_is_reported_and_refuses_a_restore_of_users() {
+    let (chain, base) = (chain_of("0.1.4"), tempfile::tempdir().unwrap());
     let node = new_node(base.path());
     let checked = aspen(&node, &["backup", "--check", &chain]);
     let summary = |hole: &Value| json!([hole["reason"], hole["from_revision"], hole["to_revision"]]);
@@ -102,12 +102,12 @@ fn a_hole_in_a_chain_of_cd91eba_is_reported_and_refuses_a_restore_of_users() {
 }
 
 #[test]
-fn a_chain_of_5da5aa8_is_checked_and_restored_with_its_leases_and_users() {
-    assert_end_restores("5da5aa8");
+fn a_chain_of_0_1_5_is_checked_and_restored_with_its_leases_and_users() {
+    assert_end_restores("0.1.5");
 }
 
 #[test]
-fn a_chain_of_5da5aa8_is_restored_as_of_earlier_times_and_revisions() {
+fn a_chain_of_0_1_5_is_restored_as_of_earlier_times_and_revisions() {
     // Revision 61 is in a hole, in which only the keys are known.
-    assert_history_restores("5da5aa8", &["--users", "skip"]);
+    assert_history_restores("0.1.5", &["--users", "skip"]);
 }

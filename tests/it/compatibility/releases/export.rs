@@ -29,11 +29,11 @@ fn assert_imports_and_exports_again(release: &str) {
 }
 
 #[test]
-fn an_export_of_cd91eba_is_imported_and_exported_again() {
-    assert_imports_and_exports_again("cd91eba");
+fn an_export_of_0_1_4_is_imported_and_exported_again() {
+    assert_imports_and_exports_again("0.1.4");
 }
 
 #[test]
-fn an_export_of_5da5aa8_is_imported_and_exported_again() {
-    assert_imports_and_exports_again("5da5aa8");
+fn an_export_of_0_1_5_is_imported_and_exported_again() {
+    assert_imports_and_exports_again("0.1.5");
 }

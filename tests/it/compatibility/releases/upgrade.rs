@@ -19,7 +19,7 @@ use crate::support::node::Node;
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_joins_a_migrated_cluster_and_agrees_with_it() {
     let base = tempfile::tempdir().unwrap();
-    let mut node = unpacked("9a7cb37/data-dir-killed.tar.gz", base.path());
+    let mut node = unpacked("0.1.0/data-dir-killed.tar.gz", base.path());
     node.start_serving();
     assert!(node.log().contains("migrating the data of release 0.1.0: converting keys"), "{}", node.log());
     assert!(node.status().await.cluster_version >= Some(ClusterVersion::SECOND));
@@ -27,7 +27,7 @@ async fn a_node_joins_a_migrated_cluster_and_agrees_with_it() {
     let ticket = node.post("/tickets", &json!({})).ok();
     let mut joiner = Node::new(2, base.path(), &["--join", ticket["ticket"].as_str().unwrap()]).without_id();
     joiner.start_serving();
-    let expected = expected_after_kill("9a7cb37");
+    let expected = expected_after_kill("0.1.0");
     assert_history(&joiner, &expected);
     assert_compaction(&joiner, &expected);
     assert_retry_is_replayed(&joiner, &expected);
@@ -36,10 +36,10 @@ async fn a_node_joins_a_migrated_cluster_and_agrees_with_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_of_7a7473f_keeps_its_limits_until_its_version_rises() {
+async fn a_cluster_of_0_1_1_keeps_its_limits_until_its_version_rises() {
     const KEYS: usize = limits::DELETE_MAX_KEYS + 1;
     let base = tempfile::tempdir().unwrap();
-    let mut node = unpacked("7a7473f/data-dir.tar.gz", base.path());
+    let mut node = unpacked("0.1.1/data-dir.tar.gz", base.path());
     node.start_serving();
     let fill = async |client: KvClient| {
         for first in (0..KEYS).step_by(limits::TXN_OPS_MAX_COUNT) {
@@ -76,7 +76,7 @@ async fn a_cluster_of_7a7473f_keeps_its_limits_until_its_version_rises() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_downgrade_window_outlasts_a_restart_and_ends_with_one_audit_record() {
     let base = tempfile::tempdir().unwrap();
-    let mut node = unpacked("e7f28e7/data-dir.tar.gz", base.path());
+    let mut node = unpacked("0.1.2/data-dir.tar.gz", base.path());
     node.start_serving();
     eventually("the window is open", async || node.status().await.upgrade.is_some()).await;
     let mut status = Command::new(env!("CARGO_BIN_EXE_aspen"));

@@ -14,6 +14,7 @@ use crate::support::cluster::Cluster;
 use crate::support::eventually;
 use crate::support::http::connect;
 use crate::support::node::Node;
+use crate::support::releases::fixture;
 
 /// The commands that were run on one data directory, with their output and exit codes.
 struct Transcript {
@@ -55,9 +56,10 @@ impl Transcript {
 fn unpack(base: &Path, release: &str) -> PathBuf {
     let dir = base.canonicalize().unwrap().join("aspen data");
     fs::create_dir(&dir).unwrap();
-    let archive = format!("{}/tests/fixtures/release-{release}/data-dir.tar.gz", env!("CARGO_MANIFEST_DIR"));
+    let archive = fixture(&format!("{release}/data-dir.tar.gz"));
     let mut tar = Command::new("tar");
-    assert!(tar.args(["--no-same-owner", "-xzf", &archive, "-C"]).arg(&dir).status().unwrap().success());
+    tar.args(["--no-same-owner", "-xzf"]).arg(archive).arg("-C").arg(&dir);
+    assert!(tar.status().unwrap().success());
     dir
 }
 
@@ -71,19 +73,19 @@ fn reports_on_intact_and_corrupt_directories_match_their_snapshots() {
     };
     let corrupt_state: Change = |dir| damage(&dir.join("state.redb"));
     let cases: [(&str, &str, Change, &[&str]); 8] = [
-        ("intact", "7a7473f", |_| {}, &["verify", "verify --json", "recover", "repair"]),
-        ("corrupt-state", "7a7473f", corrupt_state, &["verify", "recover", "repair --dry-run", "repair"]),
-        ("corrupt-log", "7a7473f", |dir| damage(&dir.join(LOG)), CHECKS),
+        ("intact", "0.1.1", |_| {}, &["verify", "verify --json", "recover", "repair"]),
+        ("corrupt-state", "0.1.1", corrupt_state, &["verify", "recover", "repair --dry-run", "repair"]),
+        ("corrupt-log", "0.1.1", |dir| damage(&dir.join(LOG)), CHECKS),
         (
             "corrupt-snapshot",
-            "7a7473f",
+            "0.1.1",
             |dir| damage(&dir.join("snapshots/00000000000000000132.snapshot")),
             &["repair --dry-run", "repair"],
         ),
-        ("missing-metadata", "7a7473f", |dir| fs::remove_file(dir.join("metadata.redb")).unwrap(), CHECKS),
-        ("unreadable-log", "7a7473f", unreadable_log, CHECKS),
-        ("unmigrated", "9a7cb37", |_| {}, CHECKS),
-        ("unmigrated-corrupt", "9a7cb37", corrupt_state, &["repair"]),
+        ("missing-metadata", "0.1.1", |dir| fs::remove_file(dir.join("metadata.redb")).unwrap(), CHECKS),
+        ("unreadable-log", "0.1.1", unreadable_log, CHECKS),
+        ("unmigrated", "0.1.0", |_| {}, CHECKS),
+        ("unmigrated-corrupt", "0.1.0", corrupt_state, &["repair"]),
     ];
     for (name, release, change, commands) in cases {
         let base = tempfile::tempdir().unwrap();

@@ -1,0 +1,32 @@
+//! Finds the fixtures of a release. Tests name a release by its version, but its directory is named after its commit.
+
+use std::path::{Path, PathBuf};
+
+/// The version and the commit of each release that has a directory `tests/fixtures/release-COMMIT`.
+const RELEASES: &[(&str, &str)] = &[
+    ("0.1.0", "9a7cb37"),
+    ("0.1.1", "7a7473f"),
+    ("0.1.2", "e7f28e7"),
+    ("0.1.3", "d3cc058"),
+    ("0.1.4", "cd91eba"),
+    ("0.1.5", "5da5aa8"),
+];
+
+/// The commit of a release.
+pub fn commit_of(version: &str) -> &'static str {
+    let release = RELEASES.iter().find(|(listed, _)| *listed == version);
+    release.unwrap_or_else(|| panic!("add release {version} to RELEASES in {}", file!())).1
+}
+
+/// The version of the release that was made from a commit.
+pub fn version_of(commit: &str) -> &'static str {
+    let release = RELEASES.iter().find(|(_, listed)| *listed == commit);
+    release.unwrap_or_else(|| panic!("add commit {commit} to RELEASES in {}", file!())).0
+}
+
+/// A file of a release, such as `0.1.1/backup.aspen`.
+pub fn fixture(name: &str) -> PathBuf {
+    let (version, file) = name.split_once('/').expect("the name begins with a version and a slash");
+    let commit = commit_of(version);
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/fixtures/release-{commit}/{file}"))
+}
