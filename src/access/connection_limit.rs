@@ -80,17 +80,17 @@ impl ConnectionLimit {
     }
 
     /// Returns a permit if a slot is free now.
-    pub fn free_room(&self) -> Option<Permit> {
+    pub fn try_permit(&self) -> Option<Permit> {
         self.permits.clone().try_acquire_owned().ok()
     }
 
     /// Takes a slot, unless all slots are taken or this source has reached its limit.
     pub fn take(&self, source: Source) -> Option<Place> {
-        self.take_in(self.free_room()?, source)
+        self.take_with_permit(self.try_permit()?, source)
     }
 
     /// Turns a permit into a slot of this source, unless the source has reached its limit.
-    pub fn take_in(&self, permit: Permit, source: Source) -> Option<Place> {
+    pub fn take_with_permit(&self, permit: Permit, source: Source) -> Option<Place> {
         let mut taken = lock(&self.taken);
         let of_source = taken.get(&source).copied().unwrap_or(0);
         if of_source >= self.of_source_max {

@@ -204,7 +204,7 @@ impl Configured {
 }
 
 /// Generates a random client token, and returns it with the hash that the cluster stores.
-pub fn draw_client_token() -> (String, Bytes) {
+pub fn generate_client_token() -> (String, Bytes) {
     let token = format!("{CLIENT_TOKEN_PREFIX}{}", HEXLOWER.encode(&rand::random::<[u8; 32]>()));
     let hash = token_hash(token.as_bytes());
     (token, hash)

@@ -218,7 +218,7 @@ async fn forgotten_session_on_a_retry_is_an_unknown_outcome() {
 }
 
 #[tokio::test]
-async fn deadline_is_respected_and_silence_of_a_write_is_an_unknown_outcome() {
+async fn deadline_is_respected_and_an_unanswered_write_has_an_unknown_outcome() {
     let node = FakeNode::start([Act::Hang]).await;
     let start = Instant::now();
     let client = client_within(&[node.address], Duration::from_millis(300));

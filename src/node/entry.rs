@@ -126,7 +126,7 @@ impl<'a> Driver<'a> {
             Action::Apply { member, application, ticket } => self.apply(&member, application, ticket).await?,
             Action::AskFounders(others) => self.running().ask_founders(others).await,
             Action::Propose(node_id, founding) => {
-                Event::Agreed(self.running().bootstrap.propose_founding(node_id, &founding).await)
+                Event::Agreed(self.running().bootstrap.propose_bootstrap(node_id, &founding).await)
             }
             Action::Bootstrap(founding) => Event::Bootstrapped(self.running().initialize(founding).await),
             other => panic!("{other:?} has no answer"),

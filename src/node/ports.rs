@@ -11,7 +11,7 @@ use aspen_transport::network::relay::RelayServer;
 use aspen_transport::peer::bootstrap::static_cluster::StaticBootstrap;
 use aspen_transport::peer::handlers::Handlers;
 use aspen_transport::peer::server::Server;
-use aspen_transport::peer::split::watch::{SplitParts, SplitWatch};
+use aspen_transport::peer::split::watch::{RecoveryWatchInputs, SplitWatch};
 use aspen_transport::peer::tunnel::Tunnels;
 use aspen_transport::ticket::node::NodeTicket;
 use futures::FutureExt;
@@ -47,7 +47,7 @@ pub(crate) fn serve_peers(
         written => written?,
     }
     let StartedRaft { raft, consensus, reader, inbox, disk, dialer, .. } = started.clone();
-    let split = SplitWatch::new(SplitParts {
+    let split = SplitWatch::new(RecoveryWatchInputs {
         dialer: dialer.clone(),
         raft: raft.clone(),
         replica: services.replica.clone(),

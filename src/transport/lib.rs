@@ -31,7 +31,7 @@ pub use self::network::endpoint::quic::LinkTimeouts;
 pub use self::network::endpoint::{BindError, EndpointSettings, NodeEndpoint};
 pub use self::peer::connection::dialer::Dialer;
 pub use self::peer::connection::links::PeerConnection;
-pub use self::peer::connection::rate_limit::STRANGERS_MAX_COUNT;
+pub use self::peer::connection::rate_limit::UNAUTHENTICATED_CALLERS_MAX_COUNT;
 
 /// Time to set up a connection: handshake and hello.
 pub const WIRE_CONNECT_TIMEOUT_MS: u64 = 3_000;

@@ -7,7 +7,7 @@ use aspen_model::messages::v3electionpb::{
     ProclaimResponse, ResignRequest, ResignResponse,
 };
 use aspen_model::{Event, KeyRange, KeyValue, PutRequest, Revision, TxnRequest};
-use aspen_store::state::watch::{ChunkError, News, WatchStream, Watched, is_put};
+use aspen_store::state::watch::{ChunkError, Notification, WatchStream, Watched, is_put};
 use futures::{StreamExt, stream};
 use tonic::Status;
 
@@ -131,7 +131,7 @@ impl Observer {
                 () = conditions.changed() => continue,
             };
             match news? {
-                News::Changes { events, up_to, .. } => {
+                Notification::Changes { events, up_to, .. } => {
                     let revision = |event: &Event| event.kv.as_ref().map(|kv| kv.mod_revision);
                     // A candidate that is deleted together with the leader never leads.
                     for events in events.chunk_by(|left, right| revision(left) == revision(right)) {
@@ -139,7 +139,7 @@ impl Observer {
                         self.note(up_to)?;
                     }
                 }
-                News::Large { large, .. } => {
+                Notification::Large { large, .. } => {
                     let (revision, mut chunks) = (large.revision(), self.changes.chunks(large));
                     loop {
                         match chunks.next().await {
@@ -150,8 +150,8 @@ impl Observer {
                         }
                     }
                 }
-                News::Compacted { .. } => return Err(self.compacted()),
-                News::Progress { .. } => {}
+                Notification::Compacted { .. } => return Err(self.compacted()),
+                Notification::Progress { .. } => {}
             }
         }
     }

@@ -11,7 +11,7 @@ use aspen_model::{
     SortTarget, TxnRequest,
 };
 use aspen_raft::backend::KeyValueStore;
-use aspen_store::state::watch::{News, Watched};
+use aspen_store::state::watch::{Notification, Watched};
 use bytes::Bytes;
 use tonic::Status;
 
@@ -156,8 +156,8 @@ impl Etcd {
             let news = stopping.run_until_cancelled(changes.next()).await;
             match news.ok_or_else(Refusal::stopping)?? {
                 // If the deletion was compacted, the caller notices it when it reads the queue again.
-                News::Changes { .. } | News::Large { .. } | News::Compacted { .. } => return Ok(()),
-                News::Progress { .. } => {}
+                Notification::Changes { .. } | Notification::Large { .. } | Notification::Compacted { .. } => return Ok(()),
+                Notification::Progress { .. } => {}
             }
         }
     }

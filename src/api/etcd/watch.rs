@@ -17,7 +17,7 @@ use aspen_model::messages::etcdserverpb::{
     WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use aspen_model::{AuthError, Event, KeyRange, Revision};
-use aspen_store::state::watch::{ChunkError, Chunks, LargeRevision, News, WatchStream, Watched};
+use aspen_store::state::watch::{ChunkError, Chunks, LargeRevision, Notification, WatchStream, Watched};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
@@ -269,12 +269,12 @@ impl Session {
         }
     }
 
-    async fn notify(&mut self, news: News) -> Result<(), Refusal> {
+    async fn notify(&mut self, news: Notification) -> Result<(), Refusal> {
         match news {
-            News::Changes { id, events, up_to } => self.send_changes(id, events, up_to),
-            News::Large { id, large } => self.send_large(id, large).await,
-            News::Compacted { id, oldest } => self.end_compacted(id, oldest),
-            News::Progress { revision } => self.send_progress(-1, revision),
+            Notification::Changes { id, events, up_to } => self.send_changes(id, events, up_to),
+            Notification::Large { id, large } => self.send_large(id, large).await,
+            Notification::Compacted { id, oldest } => self.end_compacted(id, oldest),
+            Notification::Progress { revision } => self.send_progress(-1, revision),
         }
     }
 

@@ -15,7 +15,7 @@ use crate::Shared;
 use crate::admission::body::JsonBody;
 use crate::auth::audit::{Audit, describe};
 use crate::error::ApiError;
-use aspen_access::draw_client_token;
+use aspen_access::generate_client_token;
 
 /// Life of a ticket by default: long enough to carry it to another machine.
 const TICKET_TTL_DEFAULT_S: u64 = 60 * 60;
@@ -45,7 +45,7 @@ pub(crate) async fn add(
             NewClient::Ticket(shared.api.peers.cluster_ticket().ok_or(KvError::NotInitialized)?)
         }
         (None, true, None) => {
-            let (token, hash) = draw_client_token();
+            let (token, hash) = generate_client_token();
             client.token_hash = hash;
             NewClient::Token(token)
         }

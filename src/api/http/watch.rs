@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use aspen_model::json::{ChangesForm, Encoding, WatchForm};
 use aspen_model::{AuthError, Event, KeyRange, KvError, Revision};
-use aspen_store::state::watch::{ChunkError, Chunks, News, WatchStream, Watched};
+use aspen_store::state::watch::{ChunkError, Chunks, Notification, WatchStream, Watched};
 use axum::Extension;
 use axum::body::Body;
 use axum::extract::State;
@@ -188,14 +188,14 @@ impl EventStream {
                 continue;
             };
             match news? {
-                News::Changes { events, .. } => self.ready = events.into(),
-                News::Large { large, .. } => {
+                Notification::Changes { events, .. } => self.ready = events.into(),
+                Notification::Large { large, .. } => {
                     self.shared.ensure_may_still_read(&mut self.caller, &self.range)?;
                     let (revision, chunks) = (large.revision(), self.changes.chunks(large));
                     return self.large(revision, chunks).await;
                 }
-                News::Compacted { oldest, .. } => return Err(self.compacted(oldest)),
-                News::Progress { revision } => {
+                Notification::Compacted { oldest, .. } => return Err(self.compacted(oldest)),
+                Notification::Progress { revision } => {
                     self.sent = revision;
                     return Ok(short(sse::progress(revision)));
                 }

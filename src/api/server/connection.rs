@@ -138,9 +138,9 @@ impl ConnectionPlaces {
 
     /// Names the limit that left no slot for a connection from `addr`.
     pub(crate) fn limit_reached(&self, addr: SocketAddr) -> String {
-        if !is_of_this_machine(addr) && self.unauthenticated.free_room().is_none() {
+        if !is_of_this_machine(addr) && self.unauthenticated.try_permit().is_none() {
             format!("{} unauthenticated connections", unauthenticated_max_count(self.max_count))
-        } else if self.all.free_room().is_some() {
+        } else if self.all.try_permit().is_some() {
             format!("{} connections from one address", of_source_max_count(self.max_count))
         } else {
             format!("{} connections", self.max_count)
@@ -152,10 +152,10 @@ impl ConnectionPlaces {
         let is_own = is_of_this_machine(addr);
         let source = if is_own { THIS_MACHINE } else { Source::at(addr) };
         let spare = self.origin(addr).and_then(|origin| origin.take_spare());
-        let unauthenticated = match self.unauthenticated.free_room() {
+        let unauthenticated = match self.unauthenticated.try_permit() {
             _ if is_own => None,
             _ if spare.is_some() => spare,
-            Some(room) => Some(self.unauthenticated.take_in(room, source)?),
+            Some(room) => Some(self.unauthenticated.take_with_permit(room, source)?),
             None => return Some(self.admit_for_probe()),
         };
         match self.all.take(source) {

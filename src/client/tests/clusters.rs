@@ -67,7 +67,7 @@ async fn where_all_are_of_another_cluster_it_is_said_at_once_with_both_ids_and_w
 }
 
 #[tokio::test]
-async fn own_nodes_that_do_not_answer_are_told_of_beside_the_other_cluster() {
+async fn own_nodes_that_do_not_answer_are_reported_with_the_other_cluster() {
     let [own, other] = both();
     let foreign = FakeNode::start_in(Some(other), [empty()]).await;
     let gone = dead().await;

@@ -140,7 +140,7 @@ impl Running {
     pub(super) async fn ask_founders(&self, others: Vec<NodeId>) -> Event {
         let asked = others
             .into_iter()
-            .map(|node_id| async move { (node_id, self.bootstrap.ask_founding(node_id).await) });
+            .map(|node_id| async move { (node_id, self.bootstrap.ask_bootstrap(node_id).await) });
         let answers = join_all(asked).await.into_iter().collect();
         Event::Viewed {
             own: self.bootstrap.founding_view(&self.raft).await,
@@ -163,7 +163,7 @@ impl Running {
         let others: Vec<Peer> = others.map(known).collect::<Result<_, _>>()?;
         let metadata = self.tickets.metadata.clone();
         blocking(move || metadata.adopt_cluster_id(cluster_id)).await.map_err(|error| error.to_string())?;
-        others.iter().for_each(|peer| self.bootstrap.meet_anew(peer));
+        others.iter().for_each(|peer| self.bootstrap.close_connections_to(peer));
         self.tickets.cluster.bootstrap(cluster_id, others).await.map_err(|error| error.to_string())
     }
 

@@ -74,7 +74,7 @@ impl Watched {
 
 /// What a stream of watches reports to its client.
 #[derive(Clone, Debug, PartialEq)]
-pub enum News {
+pub enum Notification {
     /// The next events of a watch. With them, it has reported all changes up to `up_to`.
     Changes { id: i64, events: Vec<Event>, up_to: Revision },
     /// The next revision of a watch has too many events to be held at once. The caller reads them with [`WatchStream::chunks`] before it

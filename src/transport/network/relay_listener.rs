@@ -76,7 +76,7 @@ pub(crate) async fn accept(listener: TcpListener, service: &RelayService, metric
             }
         };
         while arrivals.try_join_next().is_some() {}
-        let Some(slot) = slots.take_in(permit, Source::at(addr)) else {
+        let Some(slot) = slots.take_with_permit(permit, Source::at(addr)) else {
             if let Some(count) = closed.note(Instant::now()) {
                 tracing::warn!(
                     "relay connection limit: closed {count} connections, the last one from {addr}. One address may have {RELAY_ARRIVALS_OF_SOURCE_MAX_COUNT} unauthenticated connections"

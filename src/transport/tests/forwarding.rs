@@ -41,7 +41,7 @@ async fn a_request_that_cannot_have_been_delivered_says_so() {
 }
 
 #[tokio::test]
-async fn a_request_that_may_have_been_delivered_says_so_within_its_bound() {
+async fn a_request_that_may_have_been_delivered_says_so_within_its_timeout() {
     let (first, second) = two_nodes().await;
     ask_read_index(&first, second.id()).await.unwrap();
     let begun = Instant::now();

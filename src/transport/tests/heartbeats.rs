@@ -134,7 +134,7 @@ async fn a_refused_heartbeat_is_the_last_of_its_stream() {
 }
 
 #[tokio::test]
-async fn a_heartbeat_without_an_answer_fails_within_its_bound_and_leaves_the_connection_open() {
+async fn a_heartbeat_without_an_answer_fails_within_its_timeout_and_leaves_the_connection_open() {
     let follower = Follower::start().await;
     let mut client = client_of(&follower).await;
     let (silent, arrived) = tokio::join!(beat(&mut client), follower.accept());

@@ -27,7 +27,7 @@ async fn node_and_unresponsive_peer() -> (TestNode, UdpSocket) {
 }
 
 #[tokio::test]
-async fn a_dial_to_a_silent_peer_fails_within_its_bound() {
+async fn a_dial_to_an_unresponsive_peer_fails_within_its_timeout() {
     let (node, _silent) = node_and_unresponsive_peer().await;
     for class in [ConnectionClass::Data, ConnectionClass::Control, ConnectionClass::Snapshot] {
         let begun = Instant::now();
@@ -38,7 +38,7 @@ async fn a_dial_to_a_silent_peer_fails_within_its_bound() {
 }
 
 #[tokio::test]
-async fn a_vote_that_cannot_be_asked_for_is_an_error_within_its_bound() {
+async fn a_vote_that_cannot_be_asked_for_is_an_error_within_its_timeout() {
     let (node, _silent) = node_and_unresponsive_peer().await;
     let mut client = Network::new(node.transport.clone()).new_client(NodeId(2), &NodeInfo::default()).await;
     let option = RPCOption::new(Duration::from_millis(200));

@@ -121,7 +121,7 @@ async fn connections_that_prove_no_key_end_in_time_and_those_of_one_address_keep
 }
 
 #[tokio::test]
-async fn a_connection_beyond_all_places_waits_until_others_have_had_their_time() {
+async fn a_connection_beyond_all_slots_waits_until_others_have_had_their_time() {
     let relay = Relay::start().await;
     let begun = Instant::now();
     let mut silent = Vec::new();

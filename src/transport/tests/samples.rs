@@ -206,7 +206,7 @@ fn released<T: DeserializeOwned>(name: &str) -> T {
 }
 
 #[test]
-fn every_message_is_encoded_as_in_release_cd91eba() {
+fn every_message_is_encoded_as_in_release_0_1_4() {
     let all = all();
     assert_eq!(all.len(), FIXTURE.lines().count());
     for (own, released) in all.iter().zip(FIXTURE.lines()) {

@@ -19,7 +19,7 @@ fn read_index() -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn after_many_strangers_iroh_gets_only_known_keys() {
+async fn after_many_unknown_callers_iroh_gets_only_known_keys() {
     let node = TestNode::start(1).await;
     let endpoint = &node.transport.endpoint;
     endpoint.unknown_count.store(UNSCREENED_MAX_COUNT - 1, Ordering::Relaxed);

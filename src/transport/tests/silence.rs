@@ -90,7 +90,7 @@ async fn a_caller_that_begins_its_hello_and_is_silent_is_closed_on_every_protoco
 }
 
 #[tokio::test]
-async fn strangers_that_begin_to_join_and_are_silent_keep_nobody_out_for_long() {
+async fn unauthenticated_peers_that_begin_to_join_and_stall_keep_nobody_out_for_long() {
     let node = TestNode::start(1).await;
     let own = ClusterId::random();
     node.belongs_to(own);

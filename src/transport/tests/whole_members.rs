@@ -36,7 +36,7 @@ use crate::peer::handlers::Handlers;
 use crate::peer::raft::forward::Forwarding;
 use crate::peer::raft::start::start_raft;
 use crate::peer::server::Server;
-use crate::peer::split::watch::{SplitParts, SplitWatch};
+use crate::peer::split::watch::{RecoveryWatchInputs, SplitWatch};
 use crate::ticket::node::public_key;
 use crate::{Dialer, EndpointSettings, LinkTimeouts, NodeEndpoint, OpenedStorage};
 
@@ -144,7 +144,7 @@ impl Member {
 
     /// What answers the statements of other nodes. It does not run, so it asks no node.
     pub fn split_watch(&self) -> Arc<SplitWatch> {
-        SplitWatch::new(SplitParts {
+        SplitWatch::new(RecoveryWatchInputs {
             dialer: self.transport.clone(),
             raft: self.raft.clone(),
             replica: self.service.replica.clone(),

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use aspen_client::KvClient;
 use aspen_model::Peer;
-use aspen_transport::STRANGERS_MAX_COUNT;
+use aspen_transport::UNAUTHENTICATED_CALLERS_MAX_COUNT;
 use bytes::Bytes;
 use iroh::endpoint::{ConnectionError, PortmapperConfig, presets};
 use iroh::{Endpoint, EndpointAddr, EndpointId, RelayMode, SecretKey};
@@ -189,7 +189,7 @@ async fn ten_thousand_strangers_get_nothing_leave_nothing_and_stop_nobody() {
 
     assert_eq!(ends.values().sum::<usize>(), CONNECTIONS);
     assert!(ends.keys().all(|end| matches!(end, End::Unseen | End::Closed(403 | 503 | 0))), "{ends:?}");
-    assert!(counted[0] >= STRANGERS_MAX_COUNT as f64, "some had their handshake: {counted:?}");
+    assert!(counted[0] >= UNAUTHENTICATED_CALLERS_MAX_COUNT as f64, "some had their handshake: {counted:?}");
     assert!(counted[1] >= CONNECTIONS as f64 / 2.0, "most were refused by their first packet: {counted:?}");
     assert!(grown < GROWTH_MAX_BYTES, "{grown} bytes more");
     assert!(node.log().contains("connections from unknown peers before the handshake"), "{}", node.log());

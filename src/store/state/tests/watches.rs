@@ -6,7 +6,7 @@ use futures::FutureExt;
 
 use super::*;
 use crate::apply::tests::txns;
-use crate::state::watch::{ChunkError, News, WatchStream, Watched};
+use crate::state::watch::{ChunkError, Notification, WatchStream, Watched};
 
 /// All keys at one revision.
 type Keys = BTreeMap<Bytes, KeyValue>;
@@ -42,16 +42,16 @@ async fn drain(stream: &mut WatchStream, told: &mut BTreeMap<i64, Vec<Event>>) {
     stream.ask_progress();
     loop {
         match stream.next().await.unwrap() {
-            News::Changes { id, events, .. } => told.entry(id).or_default().extend(events),
-            News::Large { id, large } => {
+            Notification::Changes { id, events, .. } => told.entry(id).or_default().extend(events),
+            Notification::Large { id, large } => {
                 let mut chunks = stream.chunks(large);
                 while let Some(events) = chunks.next().await.unwrap() {
                     assert!(events.len() < 1_000, "a chunk has {} events", events.len());
                     told.entry(id).or_default().extend(events);
                 }
             }
-            News::Progress { .. } => return,
-            News::Compacted { id, oldest } => panic!("watch {id} was sent to revision {oldest}"),
+            Notification::Progress { .. } => return,
+            Notification::Compacted { id, oldest } => panic!("watch {id} was sent to revision {oldest}"),
         }
     }
 }
@@ -151,9 +151,9 @@ async fn a_watch_whose_changes_are_gone_says_so_and_one_at_the_compacted_revisio
     apply(&mut state, (6..).zip(&requests).map(|(index, request)| entry(index, request)).collect()).await;
     let mut stream = state.reader().watch();
     stream.add(1, watched(KeyRange::all()), Some(Revision(3)));
-    assert_eq!(stream.next().await.unwrap(), News::Compacted { id: 1, oldest: Revision(7) });
+    assert_eq!(stream.next().await.unwrap(), Notification::Compacted { id: 1, oldest: Revision(7) });
     stream.add(2, watched(KeyRange::all()), Some(Revision(7)));
-    let News::Changes { id: 2, events, up_to: Revision(7) } = stream.next().await.unwrap() else { panic!() };
+    let Notification::Changes { id: 2, events, up_to: Revision(7) } = stream.next().await.unwrap() else { panic!() };
     assert_eq!((events.len(), events[0].r#type(), revision_of(&events[0])), (1, EventType::Delete, 7));
 }
 
@@ -187,7 +187,7 @@ async fn progress_waits_for_the_start_of_a_watch_and_holds_up_no_other_watch() {
     assert_eq!(stream.progress_of_each([1, 2].into_iter()), [(1, Revision(3))]);
 
     puts(&mut state, 3, 6).await;
-    assert_eq!(stream.next().await.unwrap(), News::Progress { revision: Revision(6) });
+    assert_eq!(stream.next().await.unwrap(), Notification::Progress { revision: Revision(6) });
     assert_eq!(stream.progress_of_each([1, 2].into_iter()), [(1, Revision(6)), (2, Revision(6))]);
 }
 
@@ -242,7 +242,7 @@ async fn watches_share_long_values_from_the_disk_and_outlive_a_compaction_for_so
     let mut state = disk.open();
     let mut stream = state.reader().watch();
     stream.add(0, watched(KeyRange::all()), Some(revision));
-    let News::Large { large, .. } = stream.next().await.unwrap() else { panic!("previous values count") };
+    let Notification::Large { large, .. } = stream.next().await.unwrap() else { panic!("previous values count") };
     let (mut one, mut other) = (stream.chunks(large.clone()), stream.chunks(large));
     let value = |events: Vec<Event>| events[0].prev_kv.clone().unwrap().value;
     let (first, second) =
@@ -281,7 +281,7 @@ fn watch_from(state: &StateMachine, revision: u64) -> WatchStream {
 /// The next value of a stream, or `None` if it waits for memory. The clock is paused, so it advances only when all tasks wait.
 async fn next_value(stream: &mut WatchStream) -> Option<Bytes> {
     let news = tokio::time::timeout(Duration::from_secs(5), stream.next()).await.ok()?;
-    let News::Changes { events, .. } = news.unwrap() else { panic!("the watch has more changes") };
+    let Notification::Changes { events, .. } = news.unwrap() else { panic!("the watch has more changes") };
     assert_eq!(events.len(), 1);
     Some(events[0].kv.clone().unwrap().value)
 }

@@ -15,7 +15,7 @@ use super::inbox::{Delivery, Inbox};
 use super::large::{ChunkError, Chunks, LargeRevision, retain};
 use super::reservations::Recipient;
 use super::task::{Task, read_history};
-use super::{News, Watched, WatchedState, Watcher};
+use super::{Notification, Watched, WatchedState, Watcher};
 use crate::mvcc::error::StateError;
 #[cfg(madsim)]
 use crate::testing::planted::{self, Bug};
@@ -139,7 +139,7 @@ impl WatchStream {
         idle.map(|id| (id, seen)).collect()
     }
 
-    /// A reader of the events of [`News::Large`].
+    /// A reader of the events of [`Notification::Large`].
     pub fn chunks(&self, large: LargeRevision) -> Chunks {
         Chunks::new(self.state.clone(), self.recipient, large)
     }
@@ -149,10 +149,10 @@ impl WatchStream {
     ///
     /// # Errors
     /// Fails if the state cannot be read.
-    pub async fn next(&mut self) -> Result<News, StateError> {
+    pub async fn next(&mut self) -> Result<Notification, StateError> {
         #[cfg(madsim)]
         if let Some(revision) = self.progress_of.take_if(|_| planted::has(Bug::ProgressTooEarly)) {
-            return Ok(News::Progress { revision });
+            return Ok(Notification::Progress { revision });
         }
         self.recipient.end_sending();
         let (state, inbox) = (self.state.clone(), self.inbox.clone());
@@ -178,7 +178,7 @@ impl WatchStream {
                     Some((id, Task::spawn(read_from(state.clone(), self.recipient, watched.clone(), *from))));
             } else if let Some(revision) = self.progress() {
                 self.progress_of = None;
-                return Ok(News::Progress { revision });
+                return Ok(Notification::Progress { revision });
             } else {
                 tokio::select! {
                     () = inbox.filled.notified() => {}
@@ -188,12 +188,12 @@ impl WatchStream {
         }
     }
 
-    fn take(&mut self, id: i64, delivery: Delivery) -> Option<News> {
+    fn take(&mut self, id: i64, delivery: Delivery) -> Option<Notification> {
         let watch = self.open.get_mut(&id)?;
         match delivery {
             Delivery::Changes { events, revision } => {
                 self.recipient.begin_sending(&events);
-                return Some(News::Changes { id, events, up_to: revision });
+                return Some(Notification::Changes { id, events, up_to: revision });
             }
             Delivery::Large(large) => {
                 self.reading =
@@ -207,24 +207,24 @@ impl WatchStream {
         None
     }
 
-    fn finish(&mut self, id: i64, read: Read) -> Option<News> {
+    fn finish(&mut self, id: i64, read: Read) -> Option<Notification> {
         let (notification, up_to) = match read {
             Read::Events { events, up_to, memory } => {
                 self.memory = memory;
                 self.recipient.begin_sending(&events);
                 #[cfg(madsim)]
                 let events = planted::in_history(events);
-                ((!events.is_empty()).then_some(News::Changes { id, events, up_to }), up_to)
+                ((!events.is_empty()).then_some(Notification::Changes { id, events, up_to }), up_to)
             }
             Read::Large(large) => {
                 let revision = large.revision();
-                (Some(News::Large { id, large }), revision)
+                (Some(Notification::Large { id, large }), revision)
             }
             Read::Compacted => {
                 // `oldest` must lie after the revision that just failed: after an import, even the compacted revision cannot be watched.
                 let oldest = self.state.summary().compacted().max(self.open[&id].from.next());
                 self.remove(id);
-                return Some(News::Compacted { id, oldest });
+                return Some(Notification::Compacted { id, oldest });
             }
         };
         if self.open[&id].number.is_none() {

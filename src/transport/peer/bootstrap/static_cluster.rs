@@ -40,7 +40,7 @@ impl StaticBootstrap {
     ///
     /// # Errors
     /// Why there is no answer.
-    pub fn ask_founding(&self, node_id: NodeId) -> BoxFuture<'_, Result<FoundingView, String>> {
+    pub fn ask_bootstrap(&self, node_id: NodeId) -> BoxFuture<'_, Result<FoundingView, String>> {
         Box::pin(async move {
             self.to_founder(node_id, |client| async move { client.rpc(AskBootstrap).await }).await
         })
@@ -50,7 +50,7 @@ impl StaticBootstrap {
     ///
     /// # Errors
     /// Why the node did not answer, or why it does not agree.
-    pub fn propose_founding<'a>(
+    pub fn propose_bootstrap<'a>(
         &'a self,
         node_id: NodeId,
         founding: &'a Founding,
@@ -79,7 +79,7 @@ impl StaticBootstrap {
 
     /// Closes the connections to an initial member, so that it learns the cluster's ID from the hello of the
     /// next connection.
-    pub fn meet_anew(&self, founder: &Peer) {
+    pub fn close_connections_to(&self, founder: &Peer) {
         self.dialer.links.close_all_of(founder.info.public_key, b"the cluster was bootstrapped");
     }
 

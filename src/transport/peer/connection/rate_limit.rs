@@ -48,7 +48,7 @@ const UNAUTHENTICATED_SOURCE_INTERVAL_MS: u64 = 200;
 
 /// The burst of unauthenticated callers from all sources together before they are throttled. A handshake
 /// takes about a millisecond of CPU time, so this many cost a fifth of a second.
-pub const STRANGERS_MAX_COUNT: u64 = 200;
+pub const UNAUTHENTICATED_CALLERS_MAX_COUNT: u64 = 200;
 
 /// Time after which all throttled sources together get one more handshake. Twenty rejected handshakes a
 /// second cost a few percent of a core.
@@ -60,7 +60,7 @@ const REMEMBERED_SOURCES_MAX_COUNT: usize = 1_024;
 
 const _: () = assert!(WIRE_HANDSHAKES_OF_SOURCE_MAX_COUNT * 2 <= WIRE_HANDSHAKES_MAX_COUNT);
 const _: () = assert!(UNAUTHENTICATED_INTERVAL_MS < UNAUTHENTICATED_SOURCE_INTERVAL_MS);
-const _: () = assert!(UNAUTHENTICATED_OF_SOURCE_MAX_COUNT < STRANGERS_MAX_COUNT);
+const _: () = assert!(UNAUTHENTICATED_OF_SOURCE_MAX_COUNT < UNAUTHENTICATED_CALLERS_MAX_COUNT);
 
 /// Where a connection comes from.
 pub(crate) fn source_of(addr: &IncomingAddr) -> Source {
@@ -162,7 +162,7 @@ impl RateLimit {
         let of_source = budgets.sources.get(&source).is_some_and(|debt| {
             debt.is_above(now, UNAUTHENTICATED_OF_SOURCE_MAX_COUNT, UNAUTHENTICATED_SOURCE_INTERVAL_MS)
         });
-        let of_all = budgets.all.is_above(now, STRANGERS_MAX_COUNT, UNAUTHENTICATED_INTERVAL_MS);
+        let of_all = budgets.all.is_above(now, UNAUTHENTICATED_CALLERS_MAX_COUNT, UNAUTHENTICATED_INTERVAL_MS);
         of_source || of_all && !budgets.admitted.contains(&source)
     }
 
@@ -207,7 +207,7 @@ mod tests {
     use super::*;
 
     const OF_SOURCE: u64 = UNAUTHENTICATED_OF_SOURCE_MAX_COUNT;
-    const ALL: u64 = STRANGERS_MAX_COUNT;
+    const ALL: u64 = UNAUTHENTICATED_CALLERS_MAX_COUNT;
 
     fn source(number: u32) -> Source {
         Source::Ip(IpAddr::V4((0x0a00_0000 + number).into()))

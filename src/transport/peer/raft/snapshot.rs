@@ -31,7 +31,7 @@ pub(crate) mod receive;
 
 /// Time for the next chunk of a snapshot to arrive. The leader waits equally long for a chunk to be written to its
 /// file, and for the receiver to accept it.
-const WIRE_SNAPSHOT_PIECE_TIMEOUT_MS: u64 = 15_000;
+const WIRE_SNAPSHOT_CHUNK_TIMEOUT_MS: u64 = 15_000;
 
 /// Time for the receiver to verify and install a small snapshot.
 const INSTALL_TIMEOUT_MS: u64 = 30_000;
@@ -246,8 +246,8 @@ impl Transfer<'_> {
 }
 
 async fn in_chunk_time<T, E: ToString>(work: impl Future<Output = Result<T, E>>) -> Result<T, String> {
-    let done = tokio::time::timeout(Duration::from_millis(WIRE_SNAPSHOT_PIECE_TIMEOUT_MS), work).await;
-    done.map_err(|_| format!("no progress for {WIRE_SNAPSHOT_PIECE_TIMEOUT_MS} ms"))?
+    let done = tokio::time::timeout(Duration::from_millis(WIRE_SNAPSHOT_CHUNK_TIMEOUT_MS), work).await;
+    done.map_err(|_| format!("no progress for {WIRE_SNAPSHOT_CHUNK_TIMEOUT_MS} ms"))?
         .map_err(|error| error.to_string())
 }
 

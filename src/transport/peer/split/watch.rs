@@ -40,7 +40,7 @@ pub type Listed = Box<dyn Fn(&BTreeMap<PublicKey, NodeId>) -> Vec<Search> + Send
 pub type Search = BoxFuture<'static, Option<Vec<NodeInfo>>>;
 
 /// What the watch works on.
-pub struct SplitParts {
+pub struct RecoveryWatchInputs {
     /// This node's connections.
     pub dialer: Dialer,
     /// Knows the members.
@@ -61,7 +61,7 @@ pub struct SplitParts {
 
 /// Watches for a second cluster, and for a second history.
 pub struct SplitWatch {
-    pub(super) inputs: SplitParts,
+    pub(super) inputs: RecoveryWatchInputs,
     watch: Mutex<Watch>,
     /// Ends the long pause of a busy node. The starting node needs to know whether this one can still win an election.
     pub(super) asked_by_starting_node: Notify,
@@ -69,7 +69,7 @@ pub struct SplitWatch {
 
 impl SplitWatch {
     /// Puts the stored decisions into effect. The node must not have answered peers or clients yet. It blocks.
-    pub fn new(mut inputs: SplitParts) -> Arc<Self> {
+    pub fn new(mut inputs: RecoveryWatchInputs) -> Arc<Self> {
         // The advice to move the directory must not name a link to it, as systemd makes one.
         inputs.dir = inputs.dir.canonicalize().unwrap_or(inputs.dir);
         let loaded = if inputs.is_on_disk { record_file::load(&inputs.dir) } else { Ok(Record::default()) };
@@ -93,7 +93,7 @@ impl SplitWatch {
     /// Runs until `stop`.
     pub fn run(self: Arc<Self>, stop: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let (SplitParts { dialer, replica, dir, .. }, mut temporary) = (&self.inputs, None);
+            let (RecoveryWatchInputs { dialer, replica, dir, .. }, mut temporary) = (&self.inputs, None);
             let witnesses = Witnesses(dialer.clone());
             let calls = Box::pin(async {
                 let guarding = dialer.guard().run(&witnesses, &**replica, dir);
@@ -126,7 +126,7 @@ impl SplitWatch {
 
     /// Passes an event to the state machine, and acts on its state.
     pub(super) fn step(&self, event: Event<'_>) {
-        let SplitParts { dialer, replica, dir, .. } = &self.inputs;
+        let RecoveryWatchInputs { dialer, replica, dir, .. } = &self.inputs;
         let (guard, mut watch) = (dialer.guard(), self.lock());
         let own = self.own(&watch);
         if watch.step(&own, event) {
@@ -155,7 +155,7 @@ impl SplitWatch {
     }
 
     fn own(&self, watch: &Watch) -> Own {
-        let SplitParts { dialer, replica, .. } = &self.inputs;
+        let RecoveryWatchInputs { dialer, replica, .. } = &self.inputs;
         let mut has_list = false;
         replica.declarations.change(|own| has_list = own.list.is_some());
         Own {

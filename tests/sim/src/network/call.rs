@@ -7,7 +7,7 @@ use aspen_model::{
     Event, KeyRange, KvError, NodeId, PublicKey, RangeRequest, ReadReply, Reply, Request, Revision,
 };
 use aspen_raft::backend::KeyValueStore;
-use aspen_store::state::watch::{News, Watched};
+use aspen_store::state::watch::{Notification, Watched};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -287,12 +287,16 @@ async fn watch(handlers: &Handlers, from: Revision, time: Duration) -> Told {
             told.withheld = news.is_none().then_some(due);
         }
         match news {
-            Some(Ok(News::Changes { events, up_to, .. })) => {
+            Some(Ok(Notification::Changes { events, up_to, .. })) => {
                 told.changes.push(Changes { events, up_to, applied: handlers.reader.revision() });
             }
-            Some(Ok(News::Large { large, .. })) => panic!("no client writes a large revision: {large:?}"),
-            Some(Ok(News::Compacted { oldest, .. })) => return Told { compacted: Some(oldest), ..told },
-            Some(Ok(News::Progress { revision })) => {
+            Some(Ok(Notification::Large { large, .. })) => {
+                panic!("no client writes a large revision: {large:?}")
+            }
+            Some(Ok(Notification::Compacted { oldest, .. })) => {
+                return Told { compacted: Some(oldest), ..told };
+            }
+            Some(Ok(Notification::Progress { revision })) => {
                 return Told { progress: Some((asked_at.unwrap_or_default(), revision)), ..told };
             }
             // The disk has failed, and the process ends.

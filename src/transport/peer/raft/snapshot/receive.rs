@@ -16,7 +16,7 @@ use irpc::WithChannels;
 use irpc::channel::mpsc;
 use openraft::raft::SnapshotResponse;
 
-use super::{ARRIVED_CORRUPT, Length, Snapshot, WIRE_SNAPSHOT_PIECE_TIMEOUT_MS, in_install_time};
+use super::{ARRIVED_CORRUPT, Length, Snapshot, WIRE_SNAPSHOT_CHUNK_TIMEOUT_MS, in_install_time};
 use crate::peer::handlers::Handlers;
 use crate::wire::messages::{InstallSnapshot, OfferAnswer, OfferGrowing, SnapshotRpcMessage};
 use crate::wire::raft::SnapshotReply;
@@ -123,7 +123,7 @@ async fn ensure_disk_space(handlers: &Handlers, len: u64, received: u64) -> Resu
 }
 
 fn arriving(chunks: &mut mpsc::Receiver<Bytes>) -> impl Stream<Item = Result<Bytes, String>> {
-    let stall = Duration::from_millis(WIRE_SNAPSHOT_PIECE_TIMEOUT_MS);
+    let stall = Duration::from_millis(WIRE_SNAPSHOT_CHUNK_TIMEOUT_MS);
     futures::stream::unfold(chunks, move |chunks| async move {
         let chunk = tokio::time::timeout(stall, chunks.recv()).await;
         let chunk = match chunk {
