@@ -163,7 +163,8 @@ impl AccessList {
     /// Returns the hashes of the clients' tickets that have not expired. Used tickets are included, so that
     /// their holders can get an error that says what happened.
     pub fn unexpired_tickets(&self) -> Vec<SecretHash> {
-        let (clients, now_ms) = (self.replicated(), self.now_ms());
+        let clients = self.replicated();
+        let now_ms = self.now_ms();
         let invited = clients.iter().filter(|client| now_ms < client.ticket_expires_at_ms);
         invited.filter_map(|client| client.ticket_hash[..].try_into().ok().map(SecretHash)).collect()
     }

@@ -110,7 +110,8 @@ impl SocketFile {
     }
 
     async fn restore_file(&mut self) {
-        let (settings, file_id) = (self.settings.clone(), self.file_id);
+        let settings = self.settings.clone();
+        let file_id = self.file_id;
         let restore = move || (!is_at(&settings.path, file_id)).then(|| Self::create(settings));
         let restored = spawn_blocking(restore).await.ok().flatten();
         let path = self.settings.path.display();

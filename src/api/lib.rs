@@ -287,7 +287,9 @@ impl Api {
                 return future::ready(refusal.map(|body| Sending::Short(body, None))).left_future();
             }
         };
-        let (flow, version, shared) = (Flow::of(&connection), request.version(), self.shared.clone());
+        let flow = Flow::of(&connection);
+        let version = request.version();
+        let shared = self.shared.clone();
         // The future is boxed once, so that hyper and Tokio move a pointer and not kilobytes.
         let mut routed = boxed_in_place(|| self.dispatch(connection, request));
         future::poll_fn(move |context| flow.enter(|| routed.poll_unpin(context)))

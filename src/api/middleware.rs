@@ -69,7 +69,8 @@ pub(crate) async fn layer(
     let route = route.as_ref().map(MatchedPath::as_str);
     let guarded = route.filter(|_| !is_open(route));
     let policy = guarded.map_or(Policy::ADMISSION, |route| Policy::of_route(request.method(), route));
-    let (shared, sender) = (&*shared, &sender);
+    let shared = &*shared;
+    let sender = &sender;
     let handler = |request| async move {
         if policy == Policy::ADMISSION {
             return next.run(request).await;
@@ -92,7 +93,8 @@ pub(crate) async fn enter<F: Future<Output = Response>>(
     let should_be_fast =
         kind != Kind::Waits && route.is_some_and(|route| is_etcd_route(route) || FAST_PATHS.contains(&route));
     let mut pending = sender.trace.begin(route, should_be_fast, start);
-    let (sent_id, is_grpc) = (RequestId::sent(request.headers()), is_grpc(request.headers()));
+    let sent_id = RequestId::sent(request.headers());
+    let is_grpc = is_grpc(request.headers());
     let (head, body) = request.into_parts();
     let bound = shared.bounds.request_timeout;
     let is_of_etcd = route.is_some_and(is_etcd_route);
@@ -124,7 +126,8 @@ pub(crate) async fn enter<F: Future<Output = Response>>(
         }
         Err(refused) => refuse(refused),
     };
-    let (status, elapsed) = (crate::refusal::counted_status(&response).as_u16(), start.elapsed());
+    let status = crate::refusal::counted_status(&response).as_u16();
+    let elapsed = start.elapsed();
     pending.note_response(status, elapsed, &mut response);
     if let (Some(route), Channel::Tunnel { .. }) = (route, &sender.connection.channel) {
         shared.tunnel_metrics.count(route, status);
@@ -242,7 +245,8 @@ async fn admit(
     if is_open(route) {
         return Ok(());
     }
-    let (access, channel) = (&shared.api.access, &credentials.connection.channel);
+    let access = &shared.api.access;
+    let channel = &credentials.connection.channel;
     // If no token is needed, any web page could use the browser's machine, certificate or tunnel to get access.
     let needs_token = access.needs_token() && matches!(channel, Channel::Plain | Channel::Tls(None));
     if !needs_token {

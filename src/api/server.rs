@@ -135,7 +135,8 @@ pub fn serve(
         });
         let max_count = server.api.shared.connections_max_count();
         let mut places = ConnectionPlaces::new(max_count);
-        let (mut closed, mut full) = (LogThrottle::default(), LogThrottle::default());
+        let mut closed = LogThrottle::default();
+        let mut full = LogThrottle::default();
         let connections = TaskTracker::new();
         let mut incoming = futures::stream::select_all(listeners.into_iter().map(ClientListener::incoming));
         loop {
@@ -215,7 +216,8 @@ async fn serve_tunneled(
 }
 
 fn configure(stream: &TcpStream) -> io::Result<()> {
-    let (socket, interval) = (SockRef::from(stream), Duration::from_millis(TCP_KEEPALIVE_INTERVAL_MS));
+    let socket = SockRef::from(stream);
+    let interval = Duration::from_millis(TCP_KEEPALIVE_INTERVAL_MS);
     // Sandboxes such as gVisor lack this option, and the node works without it.
     #[cfg(target_os = "linux")]
     socket.set_tcp_notsent_lowat(TCP_UNSENT_MAX_BYTES).ok();
@@ -285,7 +287,8 @@ async fn serve_tls(stream: TcpStream, tls: &Tls, known: Connection, server: &Ser
         }
         _ => return,
     };
-    let (known, (read, write)) = (Arc::new(known.over(Channel::Tls(certificate))), tokio::io::split(stream));
+    let known = Arc::new(known.over(Channel::Tls(certificate)));
+    let (read, write) = tokio::io::split(stream);
     let served = serve_http((Box::new(read), Box::new(write)), known.clone(), server);
     let Channel::Tls(Some(certificate)) = &known.channel else { return served.await };
     tokio::select! {
@@ -320,8 +323,10 @@ async fn first_bytes(read: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>>
 }
 
 async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &Server) {
-    let (api, shutdown) = (server.api.clone(), &server.shutdown);
-    let (is_for_probe, header_timeout) = (known.is_for_probe, header_timeout(&known));
+    let api = server.api.clone();
+    let shutdown = &server.shutdown;
+    let is_for_probe = known.is_for_probe;
+    let header_timeout = header_timeout(&known);
     let first = unless(shutdown, tokio::time::timeout(header_timeout, first_bytes(&mut read))).await;
     let Some(Ok(Ok(first))) = first else { return };
     let is_http2 = first.starts_with(&HTTP2_PREFACE);

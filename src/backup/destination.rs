@@ -93,8 +93,8 @@ impl Destination {
             Self::Object(object) => return Download::visit(object.clone(), visit).await,
         };
         let failed = |source| StorageError::File { operation: "read", path: path.clone(), source };
-        let (mut file, mut buffer) =
-            (tokio::fs::File::open(path).await.map_err(failed)?, vec![0; READ_BYTES]);
+        let mut file = tokio::fs::File::open(path).await.map_err(failed)?;
+        let mut buffer = vec![0; READ_BYTES];
         loop {
             match file.read(&mut buffer).await.map_err(failed)? {
                 0 => return Ok(()),
@@ -208,7 +208,8 @@ impl Output {
                     .await
                     .map_err(|source| Error::OutputFile { path: path.clone(), source })?;
                 // The sync runs on another thread, because this thread must go on writing a chain.
-                let (partial, path) = (partial.take().expect(OPEN), path.clone());
+                let partial = partial.take().expect(OPEN);
+                let path = path.clone();
                 tokio::task::spawn_blocking(move || partial.keep(&path))
                     .await
                     .expect("syncing does not panic")

@@ -27,7 +27,8 @@ pub(crate) async fn download_after<E: From<Error>>(
 ) -> Result<Whole, E> {
     let address = body.address().clone();
     let bad = |source| Error::BadTransfer { address: address.clone(), source };
-    let (mut check, mut encryption) = (Check::default(), Encryption::begin(recipients).map_err(Error::from)?);
+    let mut check = Check::default();
+    let mut encryption = Encryption::begin(recipients).map_err(Error::from)?;
     let bar = key_bar("backup");
     let mut next = Some(front);
     while let Some(chunk) = next {

@@ -121,7 +121,9 @@ fn parse(file: &[u8]) -> Result<Parsed, Error> {
     let line_of =
         |raw: &RawValue| json[..raw.get().as_ptr().addr() - json.as_ptr().addr()].split('\n').count();
     let bytes_of = |raw| decode(raw).map_err(|mistake| ExportError::Entry { line: line_of(raw), mistake });
-    let (prefix, mut seen, mut rows) = (bytes_of(export.prefix)?, HashMap::new(), Spool::default());
+    let prefix = bytes_of(export.prefix)?;
+    let mut seen = HashMap::new();
+    let mut rows = Spool::default();
     let mut largest: Option<(&RawValue, KeyValue)> = None;
     for entry in export.keys {
         let (key, value) = (bytes_of(entry.key)?, bytes_of(entry.value)?);

@@ -61,7 +61,9 @@ pub fn run<'r>(
     demand: Signal,
 ) -> LocalBoxFuture<'r, Result<(), Error>> {
     Box::pin(async move {
-        let (job, mut current, mut upload) = (Job::new(settings), None, None);
+        let job = Job::new(settings);
+        let mut current = None;
+        let mut upload = None;
         let result = tokio::select! {
             error = Box::pin(follow(&job, &mut current, &mut upload, demand)) => Err(error),
             () = stop => Ok(()),
@@ -81,7 +83,8 @@ async fn follow(
     upload: &mut Option<Output>,
     mut demand: Signal,
 ) -> Error {
-    let (mut previous, full_every) = (None, job.settings.full_every);
+    let mut previous = None;
+    let full_every = job.settings.full_every;
     loop {
         let writer = match current {
             Some(writer) => writer,
@@ -90,7 +93,8 @@ async fn follow(
                 Err(error) => return error,
             },
         };
-        let (id, end) = (writer.tail.id, writer.end.clone());
+        let id = writer.tail.id;
+        let end = writer.end.clone();
         previous = Some(id);
         let left = full_every.saturating_sub(age(writer.tail.clock, id.base.time_ms)) + jitter(full_every);
         let is_wanted = !writer.is_to_be_replaced && !job.wants_new_chain.get();

@@ -44,7 +44,8 @@ impl Whole {
 
 /// Reads a backup to its end, and warns of what its conversion left out.
 pub fn check_file(source: &Source, notes: Notes<'_>) -> Result<Whole, Error> {
-    let (path, mut reader) = (source.path(), BackupReader::open(source)?);
+    let path = source.path();
+    let mut reader = BackupReader::open(source)?;
     let bar = key_bar("check");
     while let Some(part) = reader.next_part()? {
         reader.check.note(&part, &bar);

@@ -77,7 +77,8 @@ pub async fn list(directory: &Destination) -> Result<Vec<(Name, u64)>, StorageEr
 }
 
 fn cluster_in_header(path: &Path) -> Option<ClusterId> {
-    let (mut file, mut decoder) = (File::open(path).ok()?, BackupDecoder::default());
+    let mut file = File::open(path).ok()?;
+    let mut decoder = BackupDecoder::default();
     let mut bytes = [0; HEADER_READ_BYTES];
     loop {
         let count = file.read(&mut bytes).ok().filter(|count| *count > 0)?;

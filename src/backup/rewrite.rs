@@ -24,7 +24,8 @@ pub async fn rewrite(
     // An empty catalog would claim that the cluster had no users.
     let catalog = adjust(reader.catalog().cloned().ok_or_else(|| Error::NoCatalog { path: path() })?);
     let mut writer = BackupWriter::begin(Vec::new(), header, &catalog).map_err(invalid)?;
-    let (mut encryption, bar) = (Encryption::begin(recipients)?, key_bar("write"));
+    let mut encryption = Encryption::begin(recipients)?;
+    let bar = key_bar("write");
     bar.set_length(header.keys);
     while let Some(part) = reader.next_part()? {
         match part {

@@ -69,7 +69,8 @@ impl Sorter {
 
     fn merge_from(&mut self, first: usize) -> io::Result<()> {
         let runs = self.runs.split_off(first);
-        let (mut sorted, mut merged) = (Sorted::open(&runs)?, self.scratch.create()?);
+        let mut sorted = Sorted::open(&runs)?;
+        let mut merged = self.scratch.create()?;
         while let Some((key, row)) = sorted.pop()? {
             merged.push(&key, &row)?;
         }

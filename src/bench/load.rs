@@ -115,7 +115,8 @@ pub async fn preload<T: Target>(target: Arc<T>, plan: &Plan, done: Arc<Done>) ->
     let mut tasks = JoinSet::new();
     for client in 0..clients {
         let mut session = connect_bounded(target.as_ref(), client).await?;
-        let (plan, done) = (plan.clone(), done.clone());
+        let plan = plan.clone();
+        let done = done.clone();
         tasks.spawn(async move {
             let mut rng = SmallRng::seed_from_u64(plan.seed ^ client as u64);
             for number in (client as u64..plan.keys).step_by(clients) {

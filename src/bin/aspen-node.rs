@@ -184,7 +184,8 @@ fn run(flags: Flags, settings: Loaded) -> anyhow::Result<()> {
     netwatch::configure_node(&config.relay(), config.networks());
     let runtime = runtime(config.threads)?;
     // A package may replace the file while the node runs.
-    let (program, stop) = (std::env::current_exe(), Stop::default());
+    let program = std::env::current_exe();
+    let stop = Stop::default();
     let node = async || {
         let source = SettingsSource {
             load: Arc::new(move || load(&flags)),

@@ -59,7 +59,8 @@ async fn run(
         path: args.histogram.clone().unwrap_or_default(),
         source,
     })?;
-    let (target, done) = (Arc::new(target), Arc::new(Done::default()));
+    let target = Arc::new(target);
+    let done = Arc::new(Done::default());
     if args.preload || plan.mix.reads() && !args.no_preload {
         let bar = follow("preload", plan.keys, &done, |done| done);
         let set = load::preload(target.clone(), &plan, done.clone()).await;

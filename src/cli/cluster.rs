@@ -29,7 +29,8 @@ pub(super) async fn status(
     if terminal.is_json() {
         terminal.json(&details)?;
     } else {
-        let (detail, lost) = (reach.complete(&status.detail), LostMembers::of(overview));
+        let detail = reach.complete(&status.detail);
+        let lost = LostMembers::of(overview);
         // The lost members explain why there is no leader, so the node's further remarks go below the table.
         let is_explained = lost.is_some() && status.state == NodeState::NoLeader;
         let (headline, remarks) = detail.split_once("; ").filter(|_| is_explained).unwrap_or((&detail, ""));

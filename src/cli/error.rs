@@ -413,7 +413,8 @@ impl CliError {
                 "stop the applications that write to this cluster, empty it, and try again",
             ),
             Self::Behind { url, revision, source } if matches!(**source, Self::ChangedInBoth) => {
-                let (url, from) = (quoted(url), revision + 1);
+                let url = quoted(url);
+                let from = revision + 1;
                 let action = format!(
                     "list the missing changes with `etcdctl --endpoints {url} watch --prefix '' --rev {from}`; ignore keys whose leases expired in the source"
                 );

@@ -170,8 +170,8 @@ async fn stage(client: &KvClient, old: &Old<'_>, id: RestoreId) -> Result<Staged
     sent.validate().map_err(|reason| old.failed(reason))?;
     client.restore_step(&RestoreStep::begin(id, Revision(revision), false)).await?;
     catalog::send(client, id, &sent).await?;
-    let (mut pages, mut steps) =
-        (Pages::new(old, revision, "import"), ChunkSteps::new(id, Revision(revision)));
+    let mut pages = Pages::new(old, revision, "import");
+    let mut steps = ChunkSteps::new(id, Revision(revision));
     let mut keys = 0;
     while let Some(page) = pages.next().await? {
         for kv in page {

@@ -98,7 +98,8 @@ async fn preview_del(
     range: KeyRange,
 ) -> Result<Exit, CliError> {
     let reading = Reading { keys_only: true, ..Reading::default() };
-    let (mut rows, mut count) = (Rows::of_cluster(client, range.clone().into(), reading).await?, 0);
+    let mut rows = Rows::of_cluster(client, range.clone().into(), reading).await?;
+    let mut count = 0;
     while let Some(kv) = rows.pop().await? {
         count += 1;
         if !terminal.is_json() {

@@ -81,7 +81,8 @@ pub fn run(
 }
 
 async fn run_command(mut cli: Cli, known: Option<KnownClusters>, mut terminal: Terminal<'_>) -> Exit {
-    let (json, reach) = (cli.globals.json, Reach::of(&cli.globals));
+    let json = cli.globals.json;
+    let reach = Reach::of(&cli.globals);
     if json {
         terminal.colours = Colours::OF_JSON;
     }
@@ -200,7 +201,8 @@ async fn dispatch(
 ) -> Result<Exit, CliError> {
     let Cli { globals, command } = cli;
     let outage = Outage::new(globals.timeout);
-    let (addresses, reach) = (globals.addresses(), Reach::of(&globals));
+    let addresses = globals.addresses();
+    let reach = Reach::of(&globals);
     if !globals.json
         && let Command::Backup(args) = &command
     {

@@ -219,7 +219,8 @@ impl Claim {
         {
             terminal.note(&format!("waiting for the lock, which is held by {}", describe(&holder)));
         }
-        let (mut outage, mut lease) = (Outage::new(None), None);
+        let mut outage = Outage::new(None);
+        let mut lease = None;
         loop {
             let give_up = timeout(time_left(), leave.cancelled()).map(drop);
             match client.hold_or_resume(name, value, *ttl_s, &mut lease, give_up).await {

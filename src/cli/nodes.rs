@@ -176,7 +176,8 @@ fn elected(election: &Election) -> String {
 
 fn print_report(terminal: &mut Terminal<'_>, id: NodeId, report: &NodeReport) -> Result<(), CliError> {
     let NodeReport { version, uptime_s, role, term, lag_entries, log_filter, .. } = report;
-    let (role, uptime) = (role_in(report.state, *role), human(Duration::from_secs(*uptime_s)));
+    let role = role_in(report.state, *role);
+    let uptime = human(Duration::from_secs(*uptime_s));
     let number = |index: Option<u64>| index.map_or("none".to_owned(), |index| index.to_string());
     let state = colour::state(report.state.as_str());
     terminal.highlighted(&format!("node {id}: "), state, &format!(" ({})", report.detail))?;

@@ -40,11 +40,13 @@ pub(super) async fn get(
     terminal: &mut Terminal<'_>,
     args: GetArgs,
 ) -> Result<Exit, CliError> {
-    let (key, state) = (bytes(args.key), &args.state);
+    let key = bytes(args.key);
+    let state = &args.state;
     let (mut rows, backup) =
         open(client, terminal, state, KeyRange::key(key.clone()), Reading::default()).await?;
     let Some(kv) = rows.pop().await? else {
-        let (key, revision) = (readable(&key), rows.revision());
+        let key = readable(&key);
+        let revision = rows.revision();
         if state.rev.is_none() && state.at.is_none() && backup.is_none() {
             return Err(CliError::NoSuchKey { key });
         }

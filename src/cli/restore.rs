@@ -94,7 +94,8 @@ async fn begin(
     whole: &Whole,
     replace: bool,
 ) -> Result<RestoreId, CliError> {
-    let (id, revision) = (RestoreId::random(), whole.header.revision);
+    let id = RestoreId::random();
+    let revision = whole.header.revision;
     // First as if nothing may be replaced: the refusal says how much there is.
     match client.restore_step(&RestoreStep::begin(id, revision, false)).await {
         Ok(_) if !replace => return Ok(id),

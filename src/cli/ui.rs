@@ -49,7 +49,8 @@ async fn find_member(client: &KvClient, globals: &Globals) -> Result<Address, Cl
         let member = client_of(&one, None)?;
         answers.push(async move { (address, member.health().await) });
     }
-    let (mut answering, mut failure) = (None, None);
+    let mut answering = None;
+    let mut failure = None;
     while let Some((address, answer)) = answers.next().await {
         match answer {
             Ok(health) if health.healthy => return Ok(address),

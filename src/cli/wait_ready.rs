@@ -47,7 +47,8 @@ pub(super) async fn run(
     socket: Option<PathBuf>,
 ) -> Result<Exit, CliError> {
     let within = within.or(globals.timeout).unwrap_or(Duration::from_secs(WAIT_DEFAULT_S));
-    let (connector, mut ports) = (globals.connector()?, Vec::new());
+    let connector = globals.connector()?;
+    let mut ports = Vec::new();
     for address in globals.addresses() {
         let one =
             Globals { timeout: Some(Duration::from_millis(REASON_TIMEOUT_MS)), ..globals.only(&address) };
@@ -82,7 +83,8 @@ pub(super) async fn run(
 
 async fn ask_socket(path: &Path) -> Result<(), String> {
     let failed = |error: io::Error| format!("it does not answer on {}: {error}", path.display());
-    let (stream, mut answer) = (UnixStream::connect(path).await.map_err(failed)?, String::new());
+    let stream = UnixStream::connect(path).await.map_err(failed)?;
+    let mut answer = String::new();
     stream.take(ANSWER_MAX_BYTES).read_to_string(&mut answer).await.map_err(failed)?;
     match answer.trim_end() {
         "ready" => Ok(()),

@@ -100,7 +100,9 @@ impl KvClient {
         value: impl Into<Bytes>,
         ttl_s: u64,
     ) -> Result<Held, ClientError> {
-        let (name, value, mut lease) = (name.into(), value.into(), None);
+        let name = name.into();
+        let value = value.into();
+        let mut lease = None;
         loop {
             match self.hold_or_resume(&name, &value, ttl_s, &mut lease, std::future::pending()).await {
                 Err(error) if error.code() == "lease_not_found" => {}
@@ -284,7 +286,9 @@ impl Held {
     /// stop the work that needs the lease. No time remains if the cluster reports that the lease or the key is gone, or
     /// after a recovery of the cluster, which may have lost the key.
     pub async fn lost_but_for(&mut self, left: Duration) -> ClientError {
-        let (client, key, created) = (self.client.clone(), self.key.clone(), self.created);
+        let client = self.client.clone();
+        let key = self.key.clone();
+        let created = self.created;
         let deleted = async {
             loop {
                 match client.await_end_of(&key, created).await {
@@ -320,7 +324,8 @@ impl Held {
 
     /// Tries to renew the lease until only `left` of its time remains.
     async fn renew_once(&mut self, left: Duration) -> Result<(), ClientError> {
-        let (ttl, until) = (Duration::from_secs(self.lease.ttl_s), self.ends_at - left);
+        let ttl = Duration::from_secs(self.lease.ttl_s);
+        let until = self.ends_at - left;
         loop {
             let asked_at = Instant::now();
             match tokio::time::timeout_at(until, self.client.renew_lease(self.lease.lease)).await {

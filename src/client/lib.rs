@@ -339,7 +339,9 @@ impl KvClient {
     /// See [`ClientError`].
     pub async fn delete_range(&self, range: KeyRange) -> Result<Deleted, ClientError> {
         let deadline = Deadline::after(self.inner.slow_timeout);
-        let (mut before, mut part, mut part_keys) = (0, range.clone(), limits::RANGE_MAX_KEYS);
+        let mut before = 0;
+        let mut part = range.clone();
+        let mut part_keys = limits::RANGE_MAX_KEYS;
         loop {
             let is_all = part == range;
             let result = match self.delete_at_once(part, deadline).await {

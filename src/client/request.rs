@@ -112,7 +112,8 @@ impl Call {
         deadline: Deadline,
     ) -> Self {
         let attempt_timeout = Duration::from_millis(limits::CLIENT_ATTEMPT_TIMEOUT_MS);
-        let (path, effect) = (path.into(), Effect::Write);
+        let path = path.into();
+        let effect = Effect::Write;
         Self {
             method,
             path,

@@ -84,7 +84,9 @@ impl KvClient {
             .into());
         }
         let seen = from.map(|from| Revision(from.0.saturating_sub(1)));
-        let (client, input, ready) = (self.clone(), BytesMut::new(), VecDeque::new());
+        let client = self.clone();
+        let input = BytesMut::new();
+        let ready = VecDeque::new();
         Ok(Watch {
             client,
             path,
@@ -217,7 +219,9 @@ impl Watch {
 /// The messages in one event of a stream.
 fn parse(event: &[u8]) -> Vec<Message> {
     let mut messages = Vec::new();
-    let (mut id, mut data, mut is_error) = (None, Vec::new(), false);
+    let mut id = None;
+    let mut data = Vec::new();
+    let mut is_error = false;
     for line in event.split(|byte| *byte == b'\n') {
         if let Some(value) = line.strip_prefix(ID) {
             id = std::str::from_utf8(value.trim_ascii()).ok().and_then(|id| id.parse().ok()).map(Revision);

@@ -72,7 +72,8 @@ impl Agents {
     /// reports. The future never completes.
     pub fn keep_polling(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let (agents, reports) = (&*self, &self.replica.reports);
+            let agents = &*self;
+            let reports = &self.replica.reports;
             let ask = |call: Call| async move { reports.note(call, agents.view(call.node_id).await) };
             let mut calls = FuturesUnordered::new();
             let mut serving_since = None;
@@ -114,7 +115,8 @@ impl Agents {
     }
 
     async fn view(&self, node_id: NodeId) -> Answer {
-        let (sent_ms, began) = (now_ms(), Instant::now());
+        let sent_ms = now_ms();
+        let began = Instant::now();
         let answer = self.call(node_id, AgentRequest::Report).await;
         let took_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
         let is_own = node_id == self.actors.own.node_id();
@@ -158,7 +160,9 @@ impl Agents {
 fn view_of(node_id: NodeId, answer: AgentAnswer, lost: impl FnOnce() -> Option<Lost>) -> NodeView {
     let (unreachable_since_ms, reason) = match answer {
         Ok(AgentReply::Report(report)) => {
-            let (unreachable_since_ms, reason, report) = (None, None, Some(*report));
+            let unreachable_since_ms = None;
+            let reason = None;
+            let report = Some(*report);
             return NodeView { node_id, reachable: true, unreachable_since_ms, reason, report };
         }
         Err(AgentError::Unreachable { since_ms, reason, .. }) => (Some(since_ms), reason),
@@ -182,7 +186,8 @@ impl NodeAgents for Agents {
 
     async fn diagnose(&self, max_age: Duration) -> Result<Diagnosis, AgentError> {
         let mut status = self.cluster.status();
-        let (own, joint_voters) = (status.node_id, self.cluster.joint_voters());
+        let own = status.node_id;
+        let joint_voters = self.cluster.joint_voters();
         let mut answers = self.answers(&status, max_age).await;
         // If this node is not a member, add its own report, which says why.
         if status.members.iter().all(|member| member.node_id != own) {
@@ -196,7 +201,8 @@ impl NodeAgents for Agents {
     }
 
     async fn share_chain_progress(&self) {
-        let (chain, timeout) = (&self.replica.chain, timeout_of(&AgentRequest::Report));
+        let chain = &self.replica.chain;
+        let timeout = timeout_of(&AgentRequest::Report);
         let exchange = |node_id| async move {
             // A build that does not support cluster version 5 would drop the call without an answer.
             if self.actors.dialer.version_supported_by(node_id) >= Some(ClusterVersion::FIFTH)

@@ -64,7 +64,8 @@ impl Comparison {
 
     async fn compare(&self, members: BTreeSet<NodeId>, pause: Duration) -> Outcome {
         let mut outcome = Outcome { compared: members, differing: BTreeSet::new() };
-        let (mut from, mut attempts) = (vec![0], 0);
+        let mut from = vec![0];
+        let mut attempts = 0;
         while outcome.compared.len() > 1 && !self.actors.hashes.take_is_covered() {
             tokio::time::sleep(pause).await;
             let hashes = self.hash(&outcome.compared, from.clone(), pause).await;

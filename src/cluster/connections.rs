@@ -55,7 +55,8 @@ impl Connections {
     /// Maintains the sessions. Dropping the future ends them.
     pub fn run(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let (dialer, mut accepted) = (&self.cluster.dialer, self.accepted.lock().await);
+            let dialer = &self.cluster.dialer;
+            let mut accepted = self.accepted.lock().await;
             let mut changes = dialer.book().changes();
             let mut dialers: BTreeMap<NodeId, AbortOnDropHandle<()>> = BTreeMap::new();
             let mut served = JoinSet::new();

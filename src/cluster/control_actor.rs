@@ -128,7 +128,8 @@ impl ControlRef {
     /// Asks for a report, which the member sends as edits to `base`. If the answer includes a new base, it
     /// replaces `base`.
     pub(crate) async fn report(&self, base: &mut Option<Base>, timeout: Duration) -> AgentAnswer {
-        let (known, began) = (base.as_ref().map(|base| base.id), Instant::now());
+        let known = base.as_ref().map(|base| base.id);
+        let began = Instant::now();
         let delta = self.call(|reply| ControlMessage::Report(Json::new(known), reply), timeout).await;
         let answer = delta.and_then(|delta| {
             let misfit = || CallError::Undecodable("its changes do not fit the earlier report".to_owned());
@@ -263,7 +264,8 @@ impl Actor for ControlActor {
         // Discard finished calls. A call that panicked has dropped its reply port, so its caller reports an
         // unknown outcome.
         while state.calls.try_join_next().is_some() {}
-        let (node_id, handler) = (self.node_id, state.handler.clone().await?);
+        let node_id = self.node_id;
+        let handler = state.handler.clone().await?;
         match message {
             ControlMessage::Agent(Json(request), reply) => {
                 state.spawn(reply, operate(node_id, handler, state.operations.clone(), request));

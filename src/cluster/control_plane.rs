@@ -60,7 +60,8 @@ impl ActorCluster {
         if node_id == self.own.node_id() {
             return self.own.operate(request, timeout).await;
         }
-        let (is_report, began_ms) = (request == AgentRequest::Report, now_ms());
+        let is_report = request == AgentRequest::Report;
+        let began_ms = now_ms();
         let answer = match (self.control_actor_of(node_id), self.members.connection(node_id)) {
             (Some(actor), _)
                 if is_report && self.dialer.version_supported_by(node_id) >= Some(ClusterVersion::FOURTH) =>

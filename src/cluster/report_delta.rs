@@ -44,7 +44,8 @@ impl Delta {
     /// Returns `None` if there is no base, or if the edits do not fit it.
     pub(crate) fn apply(self, base: &mut Option<Base>) -> Option<String> {
         *base = self.0.or(base.take());
-        let (mut edits, mut text) = (self.1.into_iter().peekable(), String::new());
+        let mut edits = self.1.into_iter().peekable();
+        let mut text = String::new();
         for (index, chunk) in (0..).zip(base.as_ref()?.text.split(',')) {
             match edits.next_if(|(at, ..)| *at == index) {
                 Some((_, kept, end)) => text.extend([chunk.get(..usize::try_from(kept).ok()?)?, &end, ","]),
@@ -80,7 +81,8 @@ impl Encoder {
 
 /// Returns the edits that turn `base` into `text`, or `None` if the two have different numbers of chunks.
 fn edits(base: &str, text: &str) -> Option<Vec<Edit>> {
-    let (mut old_chunks, mut edits) = (base.split(','), Vec::new());
+    let mut old_chunks = base.split(',');
+    let mut edits = Vec::new();
     for (index, new) in (0..).zip(text.split(',')) {
         let old = old_chunks.next()?;
         if old != new {

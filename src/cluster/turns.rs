@@ -79,12 +79,15 @@ async fn poll(
     if status.role == Role::Leader && status.members.len() > 2 {
         sleep(Duration::from_millis(LEADER_DELAY_MS)).await;
     }
-    let (began, mut fit_at, mut logged) = (Instant::now(), BTreeMap::new(), None);
+    let began = Instant::now();
+    let mut fit_at = BTreeMap::new();
+    let mut logged = None;
     let mut answered = BTreeSet::new();
     loop {
         // Use the committed index from before this poll, so that a voter that keeps up counts as caught up at
         // any rate of writes.
-        let (committed, views) = (status.committed_index, agents.overview().await);
+        let committed = status.committed_index;
+        let views = agents.overview().await;
         status = cluster.status();
         let voters = status.members.iter().filter(|member| member.role != Role::Learner).map(|member| {
             let node_id = member.node_id;

@@ -215,7 +215,9 @@ impl Management {
 
     /// Classifies the error of a call that got no answer.
     fn failed(&self, addr: &str, error: &reqwest::Error) -> CallError {
-        let (addr, scheme, reason) = (addr.to_owned(), self.scheme, root_cause(error));
+        let addr = addr.to_owned();
+        let scheme = self.scheme;
+        let reason = root_cause(error);
         match tls_error(error) {
             Some(rustls::Error::InvalidCertificate(_)) => CallError::NotTrusted { addr, reason },
             None if error.is_connect() || error.is_timeout() => {

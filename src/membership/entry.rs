@@ -117,7 +117,8 @@ struct Context {
 impl Entry {
     /// `next_incarnation` is a random number: the incarnation that a new data directory gets.
     pub fn new(settings: Settings, next_incarnation: u64) -> Self {
-        let (now, state) = (Duration::ZERO, State::Examining);
+        let now = Duration::ZERO;
+        let state = State::Examining;
         let cx = Context {
             settings,
             next_incarnation,

@@ -142,7 +142,8 @@ pub fn accept(
     lost: Option<&Voucher>,
     verify: Verify,
 ) -> Vec<NodeId> {
-    let (own_id, mut believed) = (known.own().0, Vec::new());
+    let own_id = known.own().0;
+    let mut believed = Vec::new();
     if lost.is_some_and(|voucher| known.admit_lost(members_of(voucher))) {
         believed.push(own_id);
     }

@@ -16,7 +16,8 @@ impl AuditRecord {
 
     /// The record of an operation that begins now.
     pub fn begin(NodeId(node_id): NodeId, user: &str, action: &str, detail: &str) -> Self {
-        let (at_ms, id) = (now_ms(), Uuid::new_v4().as_u64_pair().1);
+        let at_ms = now_ms();
+        let id = Uuid::new_v4().as_u64_pair().1;
         Self {
             at_ms,
             id,

@@ -11,7 +11,8 @@ pub fn parse(text: &str) -> Option<Duration> {
     if let Some(plain) = seconds(text) {
         return Some(plain);
     }
-    let (mut total, mut rest) = (Duration::ZERO, text);
+    let mut total = Duration::ZERO;
+    let mut rest = text;
     loop {
         let (number, tail) = rest.split_at(rest.find(char::is_alphabetic)?);
         rest = tail.trim_start_matches(char::is_alphabetic);

@@ -89,8 +89,8 @@ impl Sizes {
         if ops > max_ops {
             return Err(KvError::TooManyOps { ops, max_ops });
         }
-        let (left, max_ops) =
-            (self.ops_left.checked_sub(compare.len() + success.len() + failure.len()), self.ops_max_count);
+        let left = self.ops_left.checked_sub(compare.len() + success.len() + failure.len());
+        let max_ops = self.ops_max_count;
         self.ops_left = left.ok_or(KvError::TooManyOps { ops: max_ops + 1, max_ops })?;
         for compare in compare {
             self.range(&compare.key, &compare.range_end)?;

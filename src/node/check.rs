@@ -28,7 +28,8 @@ use crate::startup::resources::{read_join_ticket, refuse_missing_metadata};
 /// The [`NodeError`] with which the start would fail.
 pub fn check_start(config: &Config) -> Result<Vec<String>, NodeError> {
     DataDir::check(&config.data_dir)?;
-    let (access, ignored) = (check_files(config)?, check_data_dir(config)?);
+    let access = check_files(config)?;
+    let ignored = check_data_dir(config)?;
     let skipped = access.declared.skipped.iter().map(|(user, path)| {
         format!(
             "the user {user} is skipped, because its password_file {} is missing or empty",

@@ -30,7 +30,8 @@ impl MemberSettings {
 
     /// Puts these settings into this node's reports to the leader.
     pub fn declare(&self, metadata: &Metadata, replica: &Replica) {
-        let (config, list) = (&self.config, self.list(metadata));
+        let config = &self.config;
+        let list = self.list(metadata);
         let name = self.name(&list, metadata.public_key());
         replica.declarations.change(|own| {
             *own = Declaration {

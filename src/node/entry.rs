@@ -58,17 +58,20 @@ enum Node<'a> {
 
 impl<'a> Driver<'a> {
     fn new(node: Node<'a>, key: PublicKey, settings: watch::Receiver<MemberSettings>) -> Self {
-        let (secrets, fresh) =
-            (Mutex::new([(Secret::Own, JoinSecret::random())].into()), ClusterId::random().number());
+        let secrets = Mutex::new([(Secret::Own, JoinSecret::random())].into());
+        let fresh = ClusterId::random().number();
         Self { node, key, settings, secrets, lookups: Mutex::default(), fresh }
     }
 
     /// Runs until the node is to open its metadata, or to start with the ticket that it returns.
     async fn run(&self, mut event: Event) -> Result<Option<JoinTicket>, NodeError> {
-        let (mut entry, began) = (Entry::new(self.settings(), self.fresh), Instant::now());
-        let (mut calls, mut reloads) = (FuturesUnordered::new(), self.settings.clone());
+        let mut entry = Entry::new(self.settings(), self.fresh);
+        let began = Instant::now();
+        let mut calls = FuturesUnordered::new();
+        let mut reloads = self.settings.clone();
         'events: loop {
-            let (actions, state) = (entry.step(began.elapsed(), event), entry.state());
+            let actions = entry.step(began.elapsed(), event);
+            let state = entry.state();
             match self.node {
                 Node::Starting(node) => node.answer_with(entry.affiliation()),
                 Node::Running(node, _) => node.replica().show_entry_state(state),

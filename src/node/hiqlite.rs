@@ -91,7 +91,8 @@ pub(super) async fn run(
     let data_dir = DataDir::open(&config.data_dir)?;
     let home = data_dir.path().join(HIQLITE_DIR);
     check(&config)?;
-    let (access, port_tls) = (AccessList::new(configured_access(&config)?), load_tls(&config)?);
+    let access = AccessList::new(configured_access(&config)?);
+    let port_tls = load_tls(&config)?;
     let secret_api = config.read_hiqlite_secret_api()?.expose().to_owned();
     let tls = config.hiqlite.tls;
     let is_verified = tls == HiqliteTls::Verified;
@@ -103,7 +104,8 @@ pub(super) async fn run(
 
     let tasks_stop = CancellationToken::new();
     let supervision = Supervision::start(tasks_stop.clone()).await?;
-    let (drained, http_stop) = (CancellationToken::new(), tasks_stop.child_token());
+    let drained = CancellationToken::new();
+    let http_stop = tasks_stop.child_token();
     let tasks = Tasks { supervision: &supervision, stop: &tasks_stop, http_stop: &http_stop };
     let node_id = config.node_id.unwrap_or(NodeId(1));
     let (link, founding, ticket) = match config.hiqlite.mode {
@@ -445,7 +447,8 @@ impl RemoteClient {
     }
 
     fn connect(&self, link: Arc<Link>) -> impl Future<Output = ()> + Send + 'static {
-        let (nodes, secret) = (self.nodes.clone(), self.secret_api.clone());
+        let nodes = self.nodes.clone();
+        let secret = self.secret_api.clone();
         let (tls, no_verify) = (self.tls != HiqliteTls::Off, self.tls != HiqliteTls::Verified);
         async move {
             match Client::remote(nodes, tls, no_verify, secret, false, None).await {

@@ -122,7 +122,8 @@ async fn list_within<T: Send + 'static>(
 
 /// Lists the files in a directory and its subdirectories. Unreadable entries are left out.
 fn files_in(dir: &Path) -> Vec<DataFile> {
-    let (mut files, mut directories) = (Vec::new(), vec![dir.to_owned()]);
+    let mut files = Vec::new();
+    let mut directories = vec![dir.to_owned()];
     while let Some(directory) = directories.pop() {
         for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
             let Ok(metadata) = entry.metadata() else { continue };

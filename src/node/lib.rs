@@ -184,7 +184,8 @@ impl Node {
                 asked_to_stop.asked.run_until_cancelled(context.source.asked_with_valid_settings()).await;
             reloaded.map_or(NodeError::Stopped, |()| NodeError::Restart(reload::RELOADED))
         });
-        let (config, failure) = (context.settings.config.clone(), context.failure.clone());
+        let config = context.settings.config.clone();
+        let failure = context.failure.clone();
         let (resources, listeners) =
             Box::pin(Resources::prepare(config, failure, &asked_to_stop.asked, interrupted)).await?;
         let endpoint = resources.endpoint.clone();
@@ -221,7 +222,8 @@ impl Node {
         let StartedServices { services, cluster, .. } = &running;
 
         // The client port stops first, while the tasks that answer its requests still run.
-        let (http_stop, drained) = (stop.child_token(), CancellationToken::new());
+        let http_stop = stop.child_token();
+        let drained = CancellationToken::new();
         let tasks = Tasks { supervision: &supervision, stop: &stop, http_stop: &http_stop };
         let (port, tunnels) = ClientPort::new(listeners.client, resources.tls.clone());
         let restart = Restart::default();

@@ -19,7 +19,8 @@ pub(crate) fn machines(
     settings: watch::Receiver<MemberSettings>,
 ) -> Listed {
     Box::new(move |members| {
-        let (settings, recorded) = (settings.borrow(), metadata.roster().keys);
+        let settings = settings.borrow();
+        let recorded = metadata.roster().keys;
         let is_other = |key| key != metadata.public_key() && !members.contains_key(&key);
         let by_key = settings.peers.iter().filter(|peer| is_other(peer.info.public_key));
         let by_key = by_key.map(|peer| {

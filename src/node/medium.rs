@@ -92,7 +92,8 @@ impl Medium {
     /// the node has a join ticket, with which it gets a new id. It blocks.
     pub(super) fn claim(&self, config: &Config, dir: &Path, joins: bool) -> Result<(), MediumError> {
         self.check(config, dir, joins)?;
-        let (before, is_in_memory) = (Record::read(dir)?, matches!(self, Self::Memory(_)));
+        let before = Record::read(dir)?;
+        let is_in_memory = matches!(self, Self::Memory(_));
         let record = Record { is_in_memory, ..before.clone() };
         if record != before {
             record.write(dir)?;

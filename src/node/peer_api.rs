@@ -24,7 +24,9 @@ impl Exchange {
 
     async fn save(&self) -> Result<(), PeerError> {
         let book = self.dialer.book();
-        let (metadata, peers, once_members) = (self.metadata.clone(), book.to_keep(), book.once_members());
+        let metadata = self.metadata.clone();
+        let peers = book.to_keep();
+        let once_members = book.once_members();
         let saved = tokio::task::spawn_blocking(move || metadata.save_peers(&peers, &once_members)).await;
         saved.map_err(not_saved)?.map_err(not_saved)
     }
@@ -61,8 +63,8 @@ impl PeerExchange for Exchange {
 
     fn draw_join_ticket(&self) -> Option<(String, SecretHash)> {
         let secret = JoinSecret::random();
-        let (hash, members) =
-            (secret.hash(), self.dialer.endpoint.some_members(JOIN_TICKET_MEMBERS_MAX_COUNT));
+        let hash = secret.hash();
+        let members = self.dialer.endpoint.some_members(JOIN_TICKET_MEMBERS_MAX_COUNT);
         let ticket = JoinTicket { cluster_id: self.metadata.cluster_id()?, members, secret };
         Some((ticket.to_string(), hash))
     }

@@ -82,7 +82,8 @@ pub(crate) fn serve_peers(
         },
         progress: progress.clone(),
     };
-    let (ticket, founders) = (ticket.clone(), founders.clone());
+    let ticket = ticket.clone();
+    let founders = founders.clone();
     tasks.vital(
         "the check of the membership",
         entry::keep_member(node, members.subscribe(), names, ticket, founders, restart.clone()),
@@ -104,7 +105,9 @@ pub(crate) fn api_state(
     metrics: &Metrics,
     stopping: CancellationToken,
 ) -> ApiState {
-    let (of_node, of_transport, endpoint) = (metrics.clone(), metrics.clone(), endpoint.clone());
+    let of_node = metrics.clone();
+    let of_transport = metrics.clone();
+    let endpoint = endpoint.clone();
     ApiState {
         memory: *memory,
         kv: services.kv.clone(),

@@ -172,7 +172,8 @@ impl Reload {
 
     /// Shows in this node's reports which of its settings are not in force.
     fn report(&self) {
-        let (replica, own) = (&self.service.replica, self.metadata.node_id());
+        let replica = &self.service.replica;
+        let own = self.metadata.node_id();
         let node = own.named(replica.name_of(own).as_deref());
         let skipped = findings::skipped_users(&node, &self.access.declared());
         for Finding { message, action, .. } in replica.findings.set("skipped_users", skipped) {

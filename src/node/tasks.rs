@@ -48,7 +48,8 @@ impl Tasks<'_> {
         if let Some(listener) = metrics {
             self.vital("metrics-port", aspen_api::serve_metrics(listener, api.clone()).map(|_| Ok(())));
         }
-        let (http_stop, stop) = (self.http_stop.clone(), self.stop.clone());
+        let http_stop = self.http_stop.clone();
+        let stop = self.stop.clone();
         let serve = async move {
             // The guard cancels `drained` even if the server panics.
             let drained = drained.drop_guard();
@@ -100,7 +101,8 @@ impl Tasks<'_> {
     ) {
         let stop = self.stop.clone();
         self.supervision.run(Task::restarted(name, TASK_RESTARTS_MAX_COUNT, move || {
-            let (stop, run) = (stop.clone(), run.clone());
+            let stop = stop.clone();
+            let run = run.clone();
             async move {
                 tokio::select! {
                     () = stop.cancelled() => Ok(()),

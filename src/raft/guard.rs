@@ -220,7 +220,8 @@ impl Guard {
     pub async fn end_divergence(&self) -> io::Result<()> {
         let _turn = self.storing.lock().await;
         self.lock().end_divergence();
-        let (metadata, proofs) = (self.parts.metadata.clone(), self.lock().to_store());
+        let metadata = self.parts.metadata.clone();
+        let proofs = self.lock().to_store();
         let save = move || metadata.save_processes(&[]).and_then(|()| metadata.save_proofs(proofs));
         runtime::blocking(save).await?.map_err(io::Error::other)
     }
@@ -233,7 +234,8 @@ impl Guard {
     /// Builds this node's introduction. If it answers another node's introduction, `response` is the result of checking that one.
     pub fn introduce(&self, response: Option<Response>) -> BoxFuture<'_, Introduction> {
         Box::pin(async move {
-            let (committed, own) = (self.committed().await, self.own());
+            let committed = self.committed().await;
+            let own = self.own();
             Introduction { testimony: self.lock().testimony(&own, committed, response), ..own.introduction }
         })
     }
@@ -449,7 +451,8 @@ impl Guard {
 
     /// Writes the proofs in a task that outlasts its caller. If the write fails, the proofs still apply, and `upkeep` retries it.
     fn store(&self) -> JoinHandle<()> {
-        let (storing, machine) = (self.storing.clone(), self.machine.clone());
+        let storing = self.storing.clone();
+        let machine = self.machine.clone();
         let metadata = self.parts.metadata.clone();
         tokio::spawn(async move {
             let _turn = storing.lock().await;
@@ -485,7 +488,8 @@ fn process(GuardParts { metadata, storage, boot, supports, .. }: &GuardParts) ->
 
 fn own(parts: &GuardParts, history: &LogLineage) -> Own {
     let GuardParts { metadata, storage: OpenedStorage { reader, log, .. }, consensus, timings, .. } = parts;
-    let (metrics, now) = (observe::metrics(&parts.raft), Instant::now());
+    let metrics = observe::metrics(&parts.raft);
+    let now = Instant::now();
     let leads = metrics.state == ServerState::Leader;
     let has_quorum = observe::route(&metrics, timings) == Route::Local
         && is_of_this_leader(metrics.last_applied, &metrics);

@@ -155,7 +155,8 @@ impl AuditLog {
     }
 
     fn record_later(&self, record: AuditRecord) {
-        let (audit, place) = (self.clone(), self.pending.clone().try_acquire_owned());
+        let audit = self.clone();
+        let place = self.pending.clone().try_acquire_owned();
         tokio::spawn(async move {
             let action = record.action.clone();
             let recorded = match &place {

@@ -59,8 +59,10 @@ where
     F: Fn(Vec<Q>) -> R + Send,
     R: Future<Output = Result<Vec<A>, KvError>> + Send,
 {
-    let (mut waiters, mut in_flight) = (Vec::new(), FuturesUnordered::new());
-    let (mut spacing, mut last_began) = (SPACING_MIN, Instant::now());
+    let mut waiters = Vec::new();
+    let mut in_flight = FuturesUnordered::new();
+    let mut spacing = SPACING_MIN;
+    let mut last_began = Instant::now();
     loop {
         let has_slot = in_flight.len() < IN_FLIGHT_MAX_COUNT;
         let may_begin_at = (!in_flight.is_empty()).then_some(last_began + spacing);

@@ -46,7 +46,8 @@ impl ForwardedRequests {
     /// up.
     pub fn apply(&self, call: ApplyCall) -> BoxFuture<'_, Result<Decision, ClusterError>> {
         Box::pin(async move {
-            let (request, repeatable) = (ForwardRequest::Apply(Box::new(call)), true);
+            let request = ForwardRequest::Apply(Box::new(call));
+            let repeatable = true;
             match self.state.router.lead_or_forward(request, repeatable, limits::REQUEST_TIMEOUT_MS).await? {
                 ForwardReply::Decided(decision) => Ok(decision),
                 other => panic!("an application was answered with {other:?}"),
@@ -66,7 +67,8 @@ impl ForwardedRequests {
         if compression::original_bytes(proposal) <= DECODE_IN_TASK_MAX_BYTES {
             return Self::check_request(&self.state, proposal, until).await;
         }
-        let (state, proposal) = (self.state.clone(), proposal.clone());
+        let state = self.state.clone();
+        let proposal = proposal.clone();
         Box::pin(self.offload.run(async move { Self::check_request(&state, &proposal, until).await })).await?
     }
 

@@ -110,7 +110,9 @@ impl KvService {
     /// Those of [`KeyValueStore::read`].
     pub async fn range(&self, request: RangeRequest) -> Result<Answer, KvError> {
         request.validate()?;
-        let (is_serializable, query, until) = (request.serializable, Query::Range(request), deadline());
+        let is_serializable = request.serializable;
+        let query = Query::Range(request);
+        let until = deadline();
         match self.await_readable(is_serializable, &query, until).await? {
             Some(of_leader) => Ok(of_leader),
             None => self.answer(query, until).await,
@@ -132,7 +134,8 @@ impl KvService {
         }
         let is_plain_put = matches!(request.op(), Op::Put(put) if !put.prev_kv && !put.ignore_value);
         request.may_defer_keys = !is_plain_put && self.replica.cluster_version()? >= ClusterVersion::SECOND;
-        let (effect, until) = (Effect::Applied(Instant::now()), deadline_of(&request));
+        let effect = Effect::Applied(Instant::now());
+        let until = deadline_of(&request);
         let (index, WriteReply { reply, share }) = match self.write_logged(&mut request).await {
             Ok(written) => written,
             Err(error) => return Err(self.blame_version(error, &request)),
@@ -155,7 +158,8 @@ impl KvService {
         }
         drop(share);
         let answer = Box::pin(async {
-            let (query, until) = (Query::Deferred(op, response), until.max(deadline()));
+            let query = Query::Deferred(op, response);
+            let until = until.max(deadline());
             let applied = self.replica.read_in_time(until, self.replica.reader().applied(index));
             match first_of(applied, self.keep_asking_leader(&query, until)).await? {
                 Some(of_leader) => Ok(of_leader),
@@ -188,7 +192,8 @@ impl KvService {
 
     /// Answers a transaction that only reads.
     async fn read_txn(&self, txn: TxnRequest) -> Result<Answer, KvError> {
-        let (is_serializable, query) = (txn.is_serializable(), Query::Txn(txn));
+        let is_serializable = txn.is_serializable();
+        let query = Query::Txn(txn);
         match self.await_readable(is_serializable, &query, deadline()).await? {
             Some(of_leader) => Ok(of_leader),
             None => self.answer_txn(query).await,
@@ -227,7 +232,8 @@ impl KvService {
             let Some(shown) = self.state.lag.returned_but_unapplied() else { return Ok(None) };
             return Box::pin(async {
                 let here = tokio::time::timeout(left(until), self.state.lag.applied_or_cut_off(shown));
-                let (node_id, waited_ms) = (self.replica.node_id(), limits::REQUEST_TIMEOUT_MS);
+                let node_id = self.replica.node_id();
+                let waited_ms = limits::REQUEST_TIMEOUT_MS;
                 let here = here.map_err(|_| KvError::ReadTimedOut { node_id, waited_ms });
                 first_of(here, self.keep_asking_leader(query, until)).await
             })
@@ -307,7 +313,8 @@ impl KvService {
         query: impl Borrow<Query> + Clone + Send + Sync + 'static,
         mut until: Instant,
     ) -> Result<Answer, KvError> {
-        let (pool, mut reserved) = (&self.replies.small, None);
+        let pool = &self.replies.small;
+        let mut reserved = None;
         loop {
             let found =
                 self.replica.read_in_time(until, pin!(self.replica.reader().find(query.clone()))).await??;
@@ -363,7 +370,9 @@ impl KeyValueStore for KvService {
 
     async fn read(&self, request: RangeRequest) -> Result<ReadReply, KvError> {
         request.validate()?;
-        let (is_serializable, query, until) = (request.serializable, Query::Page(request), deadline());
+        let is_serializable = request.serializable;
+        let query = Query::Page(request);
+        let until = deadline();
         let began = is_serializable.then(std::time::Instant::now);
         let (fresh_at, mut answer) = match self.await_readable(is_serializable, &query, until).await? {
             Some(of_leader) => (began.map(Some), of_leader),

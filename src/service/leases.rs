@@ -111,7 +111,8 @@ impl Leases {
     /// [`KvError`], if no leader confirms the request.
     pub async fn get(&self, id: i64, with_keys: bool) -> Result<Option<LeaseView>, KvError> {
         let until = deadline();
-        let (request, applied) = (ForwardRequest::LeaseTime(id), self.replica.reader.applied_index());
+        let request = ForwardRequest::LeaseTime(id);
+        let applied = self.replica.reader.applied_index();
         let time = match self.state.router.lead_or_forward(request, true, millis(left(until))).await {
             Ok(ForwardReply::LeaseTime(time)) => time,
             Ok(other) => panic!("the time of a lease was answered with {other:?}"),

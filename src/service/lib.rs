@@ -197,7 +197,8 @@ impl Services {
         tokio::spawn(routing::router::follow_leader(Arc::downgrade(&router)));
         tokio::spawn(leases::learn_idle_times(Arc::downgrade(&router)));
         let state = Arc::new(ReplicatedState::start(router));
-        let (replies, audit) = (Arc::new(ReplyMemory::new(&memory)), AuditLog::new(state.clone()));
+        let replies = Arc::new(ReplyMemory::new(&memory));
+        let audit = AuditLog::new(state.clone());
         let leader_reads = LeaderReads::start(state.clone());
         let kv = Arc::new(KvService::new(state.clone(), leader_reads.clone(), replies.clone()));
         let past = read::history::RevisionHistory { state: state.clone(), replies: replies.clone() };

@@ -263,7 +263,8 @@ impl ClusterController for RaftCluster {
     async fn finalize_upgrade(&self) -> Result<FinalizedForm, ClusterError> {
         self.state.await_linearizable(deadline()).await?;
         version::ensure_leader_can_finalize(&self.replica)?;
-        let (request, repeatable) = (ForwardRequest::FinalizeUpgrade, true);
+        let request = ForwardRequest::FinalizeUpgrade;
+        let repeatable = true;
         match self.state.router.lead_or_forward(request, repeatable, limits::MEMBERSHIP_TIMEOUT_MS).await? {
             ForwardReply::Finalized(finalized) => {
                 // Catch up with the leader, so that this node's status shows the new version.
@@ -302,7 +303,8 @@ impl ClusterController for RaftCluster {
 
     async fn change_membership(&self, change: MembershipChange) -> Result<MembershipChanged, ClusterError> {
         demotion::ensure_effective(&self.replica, &change)?;
-        let (began, bound) = (Instant::now(), Duration::from_millis(limits::MEMBERSHIP_TIMEOUT_MS));
+        let began = Instant::now();
+        let bound = Duration::from_millis(limits::MEMBERSHIP_TIMEOUT_MS);
         let changed = self.change(ForwardRequest::ChangeMembership(change.clone())).await;
         if let Err(ClusterError::Kv(KvError::OutcomeUnknown { .. })) = &changed
             && let Some(made) = self.confirm_change(&change, bound.saturating_sub(began.elapsed())).await

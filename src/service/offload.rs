@@ -42,7 +42,8 @@ impl Offload {
         &self,
         future: impl Future<Output = T> + Send + 'static,
     ) -> BoxFuture<'static, Result<T, KvError>> {
-        let (turns, woken) = (self.turns.clone(), Arc::new(Woken::default()));
+        let turns = self.turns.clone();
+        let woken = Arc::new(Woken::default());
         let mut future = AssertUnwindSafe(future).catch_unwind().boxed();
         let flow = Flow::current();
         Box::pin(async move {

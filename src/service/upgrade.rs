@@ -86,7 +86,8 @@ impl Member {
 
 impl Upgrade {
     pub fn of(replica: &Replica) -> Result<Self, KvError> {
-        let (own_id, own) = (replica.node_id(), replica.declarations.own().rollback);
+        let own_id = replica.node_id();
+        let own = replica.declarations.own().rollback;
         let recorded = replica.recorded_members().map_err(unreadable)?;
         let members = recorded.into_iter().map(|(node_id, known)| {
             let supports = known.map_or(ClusterVersion::FIRST, |known| known.supports);
@@ -106,7 +107,8 @@ impl Upgrade {
             };
             Member { node_id, name: replica.name_of(node_id), supports, starts, terms, answers }
         });
-        let (members, version) = (members.collect::<Vec<_>>(), replica.cluster_version()?);
+        let members = members.collect::<Vec<_>>();
+        let version = replica.cluster_version()?;
         let departed = replica.reports.departed(|id| members.iter().any(|member| member.node_id == id));
         // Only a cluster at the first version can be new.
         let has_former_members = version == ClusterVersion::FIRST

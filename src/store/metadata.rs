@@ -232,7 +232,8 @@ impl Metadata {
     /// The write failed.
     pub fn name(self, node_id: NodeId, cluster_id: ClusterId, members: &[Peer]) -> Result<(), MetadataError> {
         assert!(!self.is_named(), "an id is allotted to a directory that has none");
-        let (incarnation, roster) = (self.incarnation(), self.roster());
+        let incarnation = self.incarnation();
+        let roster = self.roster();
         self.assign((node_id, incarnation), cluster_id, members, &roster)
     }
 
@@ -409,8 +410,10 @@ impl Metadata {
             table.remove(PROOFS)?;
             Ok(())
         })?;
-        let (cluster_id, recovery, starts, boots) =
-            (Some(recovery.to), Some(recovery), self.starts(), self.boots());
+        let cluster_id = Some(recovery.to);
+        let recovery = Some(recovery);
+        let starts = self.starts();
+        let boots = self.boots();
         let window = self.lock().window.clone();
         *self.lock() = Changing { cluster_id, recovery, starts, boots, window, ..Changing::default() };
         Ok(())

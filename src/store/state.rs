@@ -208,7 +208,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotData) -> io::Result<()> {
-        let (state, meta) = (self.state.clone(), meta.clone());
+        let state = self.state.clone();
+        let meta = meta.clone();
         runtime::blocking(move || state.install_snapshot(&meta, &snapshot)).await??;
         watch::notify(&self.watched);
         Ok(self.ensure_supported()?)

@@ -268,7 +268,8 @@ impl State {
 
     /// Queues entries in batches that each fit into one write. The last batch carries the callback.
     fn send_entries(&mut self, entries: Vec<Entry>, callback: IOFlushed<TypeConfig>) {
-        let (mut piece, mut piece_bytes) = (Vec::new(), 0);
+        let mut piece = Vec::new();
+        let mut piece_bytes = 0;
         for entry in entries {
             let bytes = entry_bytes(&entry);
             if !piece.is_empty() && piece_bytes + bytes > BATCH_MAX_BYTES {

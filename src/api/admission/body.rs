@@ -163,7 +163,8 @@ async fn read(
     shared: &Shared,
     sender: &Credentials,
 ) -> Result<RawBody, ApiError> {
-    let (mut bytes, start) = (Bytes::new(), sender.connection.inflow.bytes());
+    let mut bytes = Bytes::new();
+    let start = sender.connection.inflow.bytes();
     let needed = loop {
         let (declared, read_bytes) = (length(&bytes), bytes.len());
         if declared.map_or(read_bytes > SMALL_MAX_BYTES, |length| {

@@ -76,7 +76,8 @@ struct Field {
 
 impl Shape {
     pub(crate) fn of(name: &str) -> Self {
-        let (mut types, mut rows) = (vec![describe(name)], Vec::new());
+        let mut types = vec![describe(name)];
+        let mut rows = Vec::new();
         while let Some(message) = types.get(rows.len()).cloned() {
             let fields = message.fields().map(|field| {
                 let row = field.kind().as_message().map(|inner| {
@@ -117,7 +118,8 @@ impl Scan<'_> {
     /// Reads fields until `end` bytes are left. As in prost, a field that is longer than its message is still read. Returns
     /// nothing if the scan ends early.
     fn message(&mut self, row: usize, end: usize, depth: usize) -> Option<()> {
-        let (known, mut open_groups) = (&self.shape.0[row], 0_usize);
+        let known = &self.shape.0[row];
+        let mut open_groups = 0_usize;
         while self.rest.len() > end {
             self.fields += 1;
             if self.fields > self.max_fields || depth > DEPTH_MAX_COUNT {
@@ -161,7 +163,9 @@ pub(crate) fn count_in_json(json: &[u8]) -> usize {
         return 0;
     }
     // Each open array is a set bit, and each open object a clear one. The parser refuses more than 128 levels.
-    let (mut count, mut open, mut is_in_string) = (0, 0_u128, false);
+    let mut count = 0;
+    let mut open = 0_u128;
+    let mut is_in_string = false;
     let mut bytes = json.iter();
     while let Some(byte) = bytes.next() {
         match byte {

@@ -104,7 +104,8 @@ impl Queue {
             let turn = pin!(self.turns.acquire(sender.flow(), amount, shared.bounds.wait()));
             permit = sender.deadline().suspend_for(turn).await;
         }
-        let (permit, is_large) = (permit.ok_or_else(|| self.refusal())?, bytes > SMALL_MAX_BYTES);
+        let permit = permit.ok_or_else(|| self.refusal())?;
+        let is_large = bytes > SMALL_MAX_BYTES;
         Ok(BodyBudget { bytes: permit, share_bytes: self.share_bytes, elements: None, is_large })
     }
 

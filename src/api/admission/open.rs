@@ -125,8 +125,8 @@ impl OpenAccount {
     /// Returns the error for a full account. Refusals take memory too, so a flood of them pauses the connections that cause it.
     fn refuse(&self, connection: &Connection) -> ApiError {
         let per_second = u32::try_from(self.capacity_bytes / BYTES_PER_REFUSAL).unwrap_or(u32::MAX);
-        let (mut end, now) =
-            (self.refusals_end.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+        let mut end = self.refusals_end.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = Instant::now();
         *end = (*end).clamp(now, now + 2 * REFUSAL_BURST) + Duration::from_secs(1) / per_second;
         connection.inflow.pause_until(now + end.duration_since(now + REFUSAL_BURST));
         ApiError::OpenFull { max_bytes: self.capacity_bytes }

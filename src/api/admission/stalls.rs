@@ -27,9 +27,12 @@ const TURN_CHECKS_MAX_COUNT: u32 = 480;
 /// Returns an error once the body holds memory (`has_memory`) that it must release to a waiting request. Otherwise it never returns.
 pub(super) async fn must_give_way(shared: &Shared, sender: &Credentials, has_memory: bool) -> ApiError {
     let pool = &shared.input.large.turns;
-    let (inflow, interval) = (&sender.connection.inflow, Duration::from_millis(CHECK_INTERVAL_MS));
+    let inflow = &sender.connection.inflow;
+    let interval = Duration::from_millis(CHECK_INTERVAL_MS);
     let start = inflow.bytes();
-    let (mut checks_count, mut excused_count, mut seen_bytes) = (0, 0, start);
+    let mut checks_count = 0;
+    let mut excused_count = 0;
+    let mut seen_bytes = start;
     loop {
         tokio::time::sleep(interval).await;
         checks_count += 1;

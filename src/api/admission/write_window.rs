@@ -64,7 +64,8 @@ impl Window {
     where
         F: Future<Output = Result<T, KvError>>,
     {
-        let (began, in_flight_bytes) = (Instant::now(), self.queue.usage().amount);
+        let began = Instant::now();
+        let in_flight_bytes = self.queue.usage().amount;
         let written = write().await;
         // Other errors may be raised before the write leaves this node, so their latency says nothing about the cluster.
         if matches!(written, Ok(_) | Err(KvError::OutcomeUnknown { .. })) {

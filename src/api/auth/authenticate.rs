@@ -42,7 +42,9 @@ impl Credentials {
     /// Reads the credentials from the headers that etcd's clients and Aspen's clients use.
     pub(crate) fn of(request: &Request, connection: Arc<Connection>, api: &ApiState) -> Self {
         let headers = request.headers();
-        let (mut sent, mut has_leader, mut proxy) = (None, None, None);
+        let mut sent = None;
+        let mut has_leader = None;
+        let mut proxy = None;
         // Most requests have none of these headers, and one pass costs far less than a lookup of each.
         for name in headers.keys() {
             match name.as_str() {
@@ -172,7 +174,8 @@ impl Caller {
 impl Shared {
     /// Identifies the sender of a request.
     pub(crate) fn caller(&self, credentials: &Credentials) -> Result<Caller, Refusal> {
-        let (access, channel) = (&self.api.access, &credentials.connection.channel);
+        let access = &self.api.access;
+        let channel = &credentials.connection.channel;
         let reader = self.api.service.as_ref().map(|service| service.replica.reader());
         let mark = reader.map(|reader| reader.auth_mark()).unwrap_or_default();
         let users = reader.filter(|_| mark.is_enabled).map(|reader| reader.auth());
@@ -204,7 +207,8 @@ impl Shared {
     /// Returns a future that ends once the node's or client's token of a request is revoked. Streams check the token of a
     /// user by themselves, when users or roles change.
     pub(crate) fn revocation(&self, credentials: &Credentials) -> impl Future<Output = ()> + use<> {
-        let (access, mut conditions) = (self.api.access.clone(), self.conditions());
+        let access = self.api.access.clone();
+        let mut conditions = self.conditions();
         let token = credentials.token.clone();
         let token = token.filter(|token| access.is_node_token(token) || looks_like_client_token(token));
         async move {

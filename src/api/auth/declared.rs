@@ -54,7 +54,8 @@ const FAILURE: &str = "users_not_ensured";
 /// Keeps the cluster's users and roles as this node declares them. It never ends.
 pub fn ensure_declared_users(api: ApiState, services: Services, data_dir: PathBuf) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let (own, members) = (api.cluster.status().node_id, Members::load(data_dir).await);
+        let own = api.cluster.status().node_id;
+        let members = Members::load(data_dir).await;
         Rounds { api, services, own, members, passwords: Passwords::default(), first_round_at: None }
             .run()
             .await;
@@ -87,14 +88,15 @@ struct Rounds {
 
 impl Rounds {
     async fn run(mut self) {
-        let (replica, poll_interval) =
-            (self.services.replica.clone(), Duration::from_millis(POLL_INTERVAL_MS));
+        let replica = self.services.replica.clone();
+        let poll_interval = Duration::from_millis(POLL_INTERVAL_MS);
         // The settings and the auth revision of the last round, if it had nothing to do.
         let mut settled: Option<(Arc<Declared>, u64)> = None;
         let mut polled_at = Instant::now();
         loop {
             aspen_raft::ticks::pause(Duration::from_millis(CHECK_INTERVAL_MS)).await;
-            let (declared, revision) = (self.api.access.declared(), replica.reader().auth_mark().revision);
+            let declared = self.api.access.declared();
+            let revision = replica.reader().auth_mark().revision;
             let is_settled =
                 settled.as_ref().is_some_and(|(of, at)| Arc::ptr_eq(of, &declared) && *at == revision);
             if declared.is_empty() {
@@ -152,7 +154,8 @@ impl Rounds {
     async fn round(&mut self, declared: &Arc<Declared>) -> Result<bool, Refusal> {
         let replica = self.services.replica.clone();
         Box::pin(self.services.state.catch_up()).await?;
-        let (reader, wanted) = (replica.reader().clone(), declared.clone());
+        let reader = replica.reader().clone();
+        let wanted = declared.clone();
         let stored = runtime::blocking(move || read(&reader, &wanted)).await;
         let stored = stored.map_err(|error| Status::internal(error.to_string()))??;
         self.passwords.observe(declared, &stored.users);
@@ -230,7 +233,8 @@ fn awaits_cluster(refusal: &Refusal) -> bool {
 /// Reads the users and roles that the settings name. It blocks.
 fn read(reader: &StateReader, declared: &Declared) -> Result<Stored, StateError> {
     // The auth revision is read first. If the rows are newer, every planned change is refused as outdated.
-    let (mark, view) = (reader.auth_mark(), reader.auth());
+    let mark = reader.auth_mark();
+    let view = reader.auth();
     let mut stored = Stored { revision: mark.revision, is_enabled: mark.is_enabled, ..Stored::default() };
     for name in declared.names() {
         stored.users.extend(view.user(name)?.map(|user| (name.clone(), user)));

@@ -153,7 +153,8 @@ impl Shared {
     fn ensure_granted(&self, caller: &Caller, range: &KeyRange, access: Access) -> Result<(), Refusal> {
         let checked = self.ensure_clients(caller, access, |granted| covers(granted, range));
         if let Err(Refusal::Kv(KvError::Auth(cause @ AuthError::ClientDenied { .. }))) = checked {
-            let (opening, attempt) = (format!("{cause}, so it may not"), describe_attempt(range, access));
+            let opening = format!("{cause}, so it may not");
+            let attempt = describe_attempt(range, access);
             return Err(Denied { cause: Box::new(cause), opening, attempt }.into());
         }
         checked?;

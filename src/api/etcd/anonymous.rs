@@ -114,7 +114,8 @@ async fn receive(
 }
 
 async fn read(etcd: &Etcd, sender: &Credentials, body: &mut Body) -> Result<Bytes, ApiError> {
-    let (mut bytes, mut charge) = (Bytes::new(), None);
+    let mut bytes = Bytes::new();
+    let mut charge = None;
     while read_more(body, &mut bytes).await? {
         if bytes.len() > ANONYMOUS_MAX_BYTES {
             return Err(ApiError::BodyTooLarge { max_bytes: ANONYMOUS_MAX_BYTES });

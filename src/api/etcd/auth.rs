@@ -69,7 +69,8 @@ async fn log_in(
     AuthenticateRequest { name, password }: AuthenticateRequest,
 ) -> Result<String, Refusal> {
     // A token is accepted as the password, for programs that can send only a name and a password.
-    let (access, token) = (&etcd.api.access, password.as_bytes());
+    let access = &etcd.api.access;
+    let token = password.as_bytes();
     middleware::refresh_for_unknown_client(etcd, token).await;
     if name == ROOT && access.is_node_token(token)
         || access.client_with_token(token).is_some_and(|client| client.name == name)

@@ -27,8 +27,12 @@ pub(super) async fn call(
         return call_counted(etcd, method, sender, message, elements).await;
     }
     // The message has more than `IN_TASK_MAX_FIELDS` fields, so other threads count its list elements and run the call.
-    let (etcd, method, sender) = (etcd.clone(), method.clone(), sender.clone());
-    let (shared, counted, bytes) = (etcd.clone(), method.clone(), message.clone());
+    let etcd = etcd.clone();
+    let method = method.clone();
+    let sender = sender.clone();
+    let shared = etcd.clone();
+    let counted = method.clone();
+    let bytes = message.clone();
     let elements = shared.parsing.run(async move { counted.shape.count(&bytes) }).await?;
     shared
         .large_calls

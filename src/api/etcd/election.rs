@@ -107,7 +107,8 @@ pub(super) async fn observe(
     changes.add(0, watched, Some(revision.next()));
     let (last_sent, ready, charge) = Default::default();
     // A copy, because a slice would keep the memory of the request.
-    let (name, queue) = (request.name.to_vec().into(), found.kvs);
+    let name = request.name.to_vec().into();
+    let queue = found.kvs;
     let mut observer = Observer { etcd, caller, name, range, queue, charge, changes, last_sent, ready };
     observer.note(revision)?;
     let leaders =
@@ -140,7 +141,8 @@ impl Observer {
                     }
                 }
                 Notification::Large { large, .. } => {
-                    let (revision, mut chunks) = (large.revision(), self.changes.chunks(large));
+                    let revision = large.revision();
+                    let mut chunks = self.changes.chunks(large);
                     loop {
                         match chunks.next().await {
                             Ok(Some(events)) => self.apply(&events),

@@ -59,7 +59,8 @@ pub(super) async fn answer(
     bytes: Bytes,
     mut held: Option<BodyBudget>,
 ) -> Result<Response, Refusal> {
-    let (parsed, body_bytes) = (method.clone(), bytes.len());
+    let parsed = method.clone();
+    let body_bytes = bytes.len();
     let mut messages = parse_json(&etcd, bytes, move |json| json::decode(&parsed.request, json)).await??;
     let may_last = method.kind == Kind::Waits || matches!(method.handler, Handler::Streaming(_));
     let lasting = held.as_mut().filter(|_| may_last).map(|held| held.leave_queue(&etcd, sender, body_bytes));
@@ -141,7 +142,8 @@ async fn as_lines(mut responses: Messages<Outgoing>, method: Arc<Method>, memory
 
 /// An error in a stream: the fields of etcd 3.5's, and the field `code` of later versions.
 fn stream_error_form(status: &Status) -> serde_json::Value {
-    let (mut error, http) = (error_form(status), http_code(status.code()));
+    let mut error = error_form(status);
+    let http = http_code(status.code());
     error["http_code"] = http.as_u16().into();
     error["http_status"] = http.canonical_reason().into();
     json!({ "error": error })

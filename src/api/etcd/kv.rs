@@ -19,7 +19,8 @@ impl Etcd {
     pub(super) async fn write(&self, caller: &Caller, op: impl Into<request::Op>) -> Result<Reply, Refusal> {
         let request = caller.stamp(Request::new(op));
         self.ensure_allowed(caller, &request).await?;
-        let (service, timer) = (self.service()?, self.api.load.puts.begin());
+        let service = self.service()?;
+        let timer = self.api.load.puts.begin();
         Ok(timer.end(service.kv.write(request).await)?.reply)
     }
 
@@ -46,7 +47,8 @@ impl Etcd {
     async fn range(&self, caller: &Caller, request: RangeRequest) -> Result<Answer, Refusal> {
         caller.trace().note_key(&request.key);
         self.ensure_may_read(caller, &request.range())?;
-        let (service, timer) = (self.service()?, self.api.load.gets.begin());
+        let service = self.service()?;
+        let timer = self.api.load.gets.begin();
         let answer = timer.end(service.kv.range(request).await)?;
         self.ensure_current(caller)?;
         self.with_headers(answer)
@@ -57,7 +59,8 @@ impl Etcd {
         self.ensure_allowed(caller, &request).await?;
         let only_reads = matches!(&request.op, Some(request::Op::Txn(txn)) if txn.only_reads());
         let meter = if only_reads { &self.api.load.gets } else { &self.api.load.puts };
-        let (kv, timer) = (self.service()?.kv.clone(), meter.begin());
+        let kv = self.service()?.kv.clone();
+        let timer = meter.begin();
         let write = |request| async move { kv.change_keys(request).await };
         let answer = timer.end(write_in_turn(&self.0, caller.credentials(), request, write).await)?;
         // Applying a write from the log detects changed permissions. A read-only transaction bypasses the log, so it is checked here.

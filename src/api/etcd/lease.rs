@@ -64,7 +64,8 @@ pub(crate) async fn grant(
     request: LeaseGrantRequest,
 ) -> Result<LeaseGrantResponse, Refusal> {
     // Each member keeps all leases in memory, and cannot refuse a grant once it is committed.
-    let (leases, max_count) = (etcd.service()?.replica.reader().leases(), etcd.api.memory.leases_count);
+    let leases = etcd.service()?.replica.reader().leases();
+    let max_count = etcd.api.memory.leases_count;
     if leases.count() >= max_count && leases.time_of(request.id).is_none() {
         return Err(KvError::TooManyLeases { max_count: max_count as u64 }.into());
     }
@@ -99,7 +100,8 @@ pub(super) async fn keep_alive(
     requests: Messages<LeaseKeepAliveRequest>,
 ) -> Result<Messages<LeaseKeepAliveResponse>, Refusal> {
     etcd.ensure_writer(&caller)?;
-    let (own, open) = (Arc::new(Semaphore::new(OWN_RENEWALS_MAX_COUNT)), etcd.open.clone());
+    let own = Arc::new(Semaphore::new(OWN_RENEWALS_MAX_COUNT));
+    let open = etcd.open.clone();
     let requests = requests.and_then(move |request| {
         let own = own.clone();
         // Stalled replies can hold all spare memory, and leases must not expire because of them.
@@ -111,7 +113,8 @@ pub(super) async fn keep_alive(
     });
     let renewals = requests.map_ok(move |(LeaseKeepAliveRequest { id }, permit)| {
         let allowed = etcd.ensure_still(&mut caller, |caller| etcd.ensure_writer(caller));
-        let (etcd, caller) = (etcd.clone(), caller.clone());
+        let etcd = etcd.clone();
+        let caller = caller.clone();
         async move {
             let _permit = permit;
             allowed?;

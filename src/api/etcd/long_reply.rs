@@ -80,7 +80,8 @@ pub(super) fn as_grpc(answer: Answer) -> Chunks {
     let effect = answer.effect;
     let measured = async move {
         let Answer { mut response, share, missing, .. } = answer;
-        let (mut by_operation, mut kept_bytes_left) = (BTreeMap::new(), KEPT_MAX_BYTES);
+        let mut by_operation = BTreeMap::new();
+        let mut kept_bytes_left = KEPT_MAX_BYTES;
         let mut operations = query::operations(&mut response);
         for (operation, keys) in missing {
             by_operation.insert(operation, measure(keys, operations[operation], &mut kept_bytes_left).await?);
@@ -200,7 +201,8 @@ async fn measure(
     response: &mut Response,
     kept_bytes_left: &mut usize,
 ) -> Result<Encoded, KvError> {
-    let (field, mut encoded) = (Field::of(response), Encoded { parts: VecDeque::with_capacity(1), bytes: 0 });
+    let field = Field::of(response);
+    let mut encoded = Encoded { parts: VecDeque::with_capacity(1), bytes: 0 };
     while !keys.listing().is_done()
         && *kept_bytes_left > 0
         && let Some((chunk, share)) = keys.next_to_keep(field.number()).await?

@@ -62,7 +62,8 @@ pub(super) async fn defragment(
     _: Caller,
     _: DefragmentRequest,
 ) -> Result<DefragmentResponse, Refusal> {
-    let (service, stopping) = (etcd.service()?.clone(), etcd.api.stopping.clone());
+    let service = etcd.service()?.clone();
+    let stopping = etcd.api.stopping.clone();
     let turn = etcd.defragmenting.clone().lock_owned().await;
     // The defragmentation continues if the client gives up, as etcdctl does after 5 s by default.
     let work = tokio::spawn(async move {
@@ -105,7 +106,8 @@ pub(super) async fn hash_kv(
     // `etcdctl` prints the hash under the header's revision, so that must not advance while the keys are read.
     let current = service.replica.reader().revision();
     let at = if revision > 0 { revision.into() } else { current };
-    let (mut range, mut hash) = (KeyRange::all(), 0);
+    let mut range = KeyRange::all();
+    let mut hash = 0;
     loop {
         let page = RangeRequest { serializable: true, ..range.clone().into() };
         let page = service.kv.read(page.at(at)).await?.range;

@@ -114,10 +114,12 @@ impl Methods {
         R: Future<Output = Result<A, Refusal>> + Send + 'static,
     {
         let call = move |etcd: Etcd, caller: Caller, message| {
-            let (open, connection) = (etcd.open.clone(), caller.credentials().connection.clone());
+            let open = etcd.open.clone();
+            let connection = caller.credentials().connection.clone();
             let answered = async move {
                 let answer = Framed::of(&call(etcd, caller, decode(message)?).await?);
-                let (bytes, may_refuse) = (answer.message().len(), kind == Kind::Usual);
+                let bytes = answer.message().len();
+                let may_refuse = kind == Kind::Usual;
                 let charge = (may_refuse && bytes > UNCHARGED_MAX_BYTES)
                     .then(|| open.charge(&connection, Priority::Call, bytes));
                 Ok(Answered::Whole(answer, ReplyShare::new(charge.transpose()?)))
@@ -182,7 +184,8 @@ impl Methods {
     }
 
     fn add(mut self, name: &str, paths: &[&str], method: Method) -> Self {
-        let (method, metrics) = (Arc::new(guarded(name, method)), MethodMetrics::register(name));
+        let method = Arc::new(guarded(name, method));
+        let metrics = MethodMetrics::register(name);
         let route = |encoding| Route { method: method.clone(), encoding, metrics: metrics.clone() };
         for path in paths.iter().flat_map(|path| [format!("/v3/{path}"), format!("/v3beta/{path}")]) {
             self.0.insert(path, route(Encoding::Json));

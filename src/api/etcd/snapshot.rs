@@ -60,7 +60,8 @@ pub(super) async fn snapshot(
 /// Logs how access to an etcd that is restored from the snapshot would differ from access to this node. The response
 /// cannot say so, because `etcdctl` prints only a server's errors.
 fn log_differences(etcd: &Etcd) -> Result<(), Refusal> {
-    let (reader, access) = (etcd.service()?.replica.reader(), &etcd.api.access);
+    let reader = etcd.service()?.replica.reader();
+    let access = &etcd.api.access;
     if access.needs_token() && !reader.auth_mark().is_enabled {
         tracing::info!(
             "an etcd that is restored from this snapshot requires the user root, with this node's token as the password. All other users can log in there too"
@@ -71,7 +72,8 @@ fn log_differences(etcd: &Etcd) -> Result<(), Refusal> {
             "an etcd that is restored from this snapshot does not know Aspen's clients. Create users for them"
         );
     }
-    let (auth, mut locked_out) = (reader.auth(), Vec::new());
+    let auth = reader.auth();
+    let mut locked_out = Vec::new();
     for name in auth.users()? {
         if auth
             .user(&name)?

@@ -46,7 +46,9 @@ impl Drop for KeyCleanup {
         if !self.is_due {
             return;
         }
-        let (etcd, leave, charge) = (self.etcd.clone(), std::mem::take(&mut self.leave), self.charge.take());
+        let etcd = self.etcd.clone();
+        let leave = std::mem::take(&mut self.leave);
+        let charge = self.charge.take();
         tokio::spawn(async move {
             let _charge = charge;
             let Ok(service) = etcd.service() else { return };

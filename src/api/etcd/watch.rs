@@ -307,7 +307,8 @@ impl Session {
             return Ok(());
         };
         let revision = large.revision();
-        let (head, chunks) = (self.head(watch_id, revision)?, self.changes.chunks(large));
+        let head = self.head(watch_id, revision)?;
+        let chunks = self.changes.chunks(large);
         if has_fragments {
             self.fragmented = Some((head, chunks));
             return Ok(());

@@ -108,7 +108,8 @@ async fn origin(shared: &Shared) -> Result<BackupOrigin, KvError> {
 fn send(shared: &Shared, sender: &Credentials, headers: &HeaderMap, chunks: BackupStream) -> Response {
     sender.connection.has_backup.store(true, Ordering::Relaxed);
     let revoked = shared.revocation(sender).map(|()| io::Error::other(AuthError::NotAdmitted));
-    let (kind, chunks) = ([(header::CONTENT_TYPE, "application/octet-stream")], until(chunks, revoked));
+    let kind = [(header::CONTENT_TYPE, "application/octet-stream")];
+    let chunks = until(chunks, revoked);
     // A client that has not asked for the error trailer must see the connection fail. Browsers send `TE`, but ignore trailers.
     if !headers.contains_key(header::TE) || !headers.contains_key(BackupBody::ERROR_TRAILER) {
         return (kind, Body::from_stream(chunks)).into_response();

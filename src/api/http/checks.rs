@@ -101,9 +101,11 @@ pub(crate) async fn one(shared: &Shared, checks: &[Check], name: &str, uri: &Uri
 }
 
 async fn answer(shared: &Shared, status: &ClusterStatus, checks: &[Check], uri: &Uri) -> Response {
-    let (mut lines, mut passes) = (String::new(), true);
+    let mut lines = String::new();
+    let mut passes = true;
     for check in checks {
-        let (name, result) = (check.name(), check.run(shared, status).await);
+        let name = check.name();
+        let result = check.run(shared, status).await;
         passes &= result.is_ok();
         lines += &match result {
             Ok(()) => format!("[+]{name} ok\n"),

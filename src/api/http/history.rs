@@ -67,8 +67,10 @@ pub(crate) async fn changes(
     body: JsonBody<HistoryForm>,
 ) -> Result<Response, ApiError> {
     let JsonBody { value: form, held: _held } = body;
-    let (encoding, query) = (form.encoding, form.into_query()?);
-    let (mut caller, range) = (shared.caller(&sender)?, query.range.clone());
+    let encoding = form.encoding;
+    let query = form.into_query()?;
+    let mut caller = shared.caller(&sender)?;
+    let range = query.range.clone();
     sender.trace.note_key(&range.key);
     shared.ensure_may_read(&caller, &range)?;
     let (found, share) = shared.service_for("the history of keys")?.past.history(query).await?;

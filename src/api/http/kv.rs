@@ -49,7 +49,8 @@ async fn run_write(
             request.session.is_none() && matches!(&request.op, Some(Op::Txn(txn)) if txn.only_reads());
         let timer = if is_read { etcd.api.load.gets.begin() } else { etcd.api.load.puts.begin() };
         let is_compaction = matches!(request.op, Some(Op::Compaction(_)));
-        let (kv, sender) = (etcd.api.kv.clone(), caller.credentials());
+        let kv = etcd.api.kv.clone();
+        let sender = caller.credentials();
         let write = |request| async move { kv.write(request).await };
         let written = match timer.end(write_in_turn(&etcd.0, sender, caller.stamp(request), write).await) {
             Err(KvError::Compacted { .. }) if is_compaction => Box::pin(already_compacted(&etcd)).await?,
@@ -92,7 +93,8 @@ pub(crate) async fn read(
     // In a `RangeRequest`, revision 0 means the newest, so a read at revision 0 is handled separately.
     let is_at_zero = form.revision.take_if(|revision| *revision == 0).is_some();
     let request = form.into_request()?;
-    let (mut caller, range) = (shared.caller(&sender)?, request.range());
+    let mut caller = shared.caller(&sender)?;
+    let range = request.range();
     sender.trace.note_key(&range.key);
     shared.ensure_may_read(&caller, &range)?;
     let timer = shared.api.load.gets.begin();

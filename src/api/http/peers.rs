@@ -72,7 +72,8 @@ pub(crate) async fn add(
     audit: Audit,
     body: JsonBody<AddPeersForm>,
 ) -> Result<Json<PeersForm>, ApiError> {
-    let (tickets, exchange) = (body.value.peers, shared.api.peers.clone());
+    let tickets = body.value.peers;
+    let exchange = shared.api.peers.clone();
     let parsed = async move {
         tickets.iter().map(|ticket| exchange.parse_ticket(ticket)).collect::<Result<Vec<Peer>, _>>()
     };

@@ -112,7 +112,8 @@ async fn join_or_begin(shared: &Shared, sender: &Credentials, form: &TopForm) ->
     }
     let turn = await_turn(shared, sender).await?;
     Ok(shared.usage_turns.join(form).unwrap_or_else(|| {
-        let (agents, asked) = (shared.api.agents.clone(), form.clone());
+        let agents = shared.api.agents.clone();
+        let asked = form.clone();
         let counting = AssertUnwindSafe(async move { agents.measure_load(&asked).await });
         let counts = counting.catch_unwind().map(Result::ok).boxed().shared();
         shared.usage_turns.running().push((form.clone(), counts.clone()));
@@ -137,7 +138,8 @@ async fn if_readable<T>(
     prefix: &KeyName,
     measurement: impl Future<Output = Result<T, ApiError>>,
 ) -> Result<T, ApiError> {
-    let (mut caller, range) = (shared.caller(sender)?, KeyRange::prefix(prefix.bytes.clone()));
+    let mut caller = shared.caller(sender)?;
+    let range = KeyRange::prefix(prefix.bytes.clone());
     shared.ensure_may_read(&caller, &range)?;
     let measured = measurement.await?;
     shared.ensure_may_still_read(&mut caller, &range)?;

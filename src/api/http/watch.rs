@@ -72,7 +72,8 @@ pub(crate) async fn watch(
         Some(next) => Some(next),
         None => first_revision(form.from)?,
     };
-    let (reader, leader_reads) = (shared.service()?.replica.reader(), &shared.service()?.leader_reads);
+    let reader = shared.service()?.replica.reader();
+    let leader_reads = &shared.service()?.leader_reads;
     if sender.needs_leader {
         leader_reads.refresh().await?;
     }
@@ -97,8 +98,10 @@ pub(crate) async fn watch(
     let newest = changes.add(0, watched, from);
     // The client learns at once that the watch has begun, and where.
     let sent = from.map_or(newest, |from| Revision(from.0 - 1));
-    let (stopping, revoked) = (shared.api.stopping.clone(), shared.revocation(&sender).boxed());
-    let (encoding, ready) = (form.encoding, VecDeque::new());
+    let stopping = shared.api.stopping.clone();
+    let revoked = shared.revocation(&sender).boxed();
+    let encoding = form.encoding;
+    let ready = VecDeque::new();
     let events = EventStream {
         stuck: shared.conditions().stuck().boxed(),
         shared,
@@ -191,7 +194,8 @@ impl EventStream {
                 Notification::Changes { events, .. } => self.ready = events.into(),
                 Notification::Large { large, .. } => {
                     self.shared.ensure_may_still_read(&mut self.caller, &self.range)?;
-                    let (revision, chunks) = (large.revision(), self.changes.chunks(large));
+                    let revision = large.revision();
+                    let chunks = self.changes.chunks(large);
                     return self.large(revision, chunks).await;
                 }
                 Notification::Compacted { oldest, .. } => return Err(self.compacted(oldest)),

@@ -69,7 +69,8 @@ impl Timer<'_> {
 
 impl Drop for Timer<'_> {
     fn drop(&mut self) {
-        let (meter, elapsed) = (self.meter, self.began.elapsed());
+        let meter = self.meter;
+        let elapsed = self.began.elapsed();
         meter.pending.decrement(1);
         meter.ended.increment(1);
         if self.has_failed {

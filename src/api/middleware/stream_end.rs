@@ -9,7 +9,8 @@ use crate::auth::authenticate::Credentials;
 impl Shared {
     /// Waits until the node stops or the sender's token is revoked, and returns the error for the client.
     pub(crate) fn end_of_stream(&self, sender: &Credentials) -> impl Future<Output = KvError> + use<> {
-        let (stopping, revoked) = (self.api.stopping.clone(), self.revocation(sender));
+        let stopping = self.api.stopping.clone();
+        let revoked = self.revocation(sender);
         async move {
             match stopping.run_until_cancelled(revoked).await {
                 Some(()) => AuthError::NotAdmitted.into(),

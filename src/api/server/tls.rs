@@ -123,7 +123,8 @@ impl Tls {
 
     /// Puts changed files in force, and logs each problem once. It never ends.
     pub(crate) async fn follow_files(&self) {
-        let (mut seen, mut logged) = (None, None);
+        let mut seen = None;
+        let mut logged = None;
         loop {
             let tls = self.clone();
             let problem = tokio::task::spawn_blocking(move || tls.refresh().err()).await.unwrap_or_default();
@@ -155,7 +156,8 @@ impl Tls {
     fn refresh(&self) -> Result<(), TlsProblem> {
         let Inner { paths, in_force, .. } = &*self.0;
         let new = Loaded::read(paths).map_err(|error| TlsProblem::Unusable(error.to_string()))?;
-        let (path, first_invalid) = (paths.certificate.display(), new.first_invalid());
+        let path = paths.certificate.display();
+        let first_invalid = new.first_invalid();
         let invalid = first_invalid.map(|position| {
             let Summary { subject, validity: Validity { not_before, not_after }, .. } = &new.chain[position];
             format!("the certificate '{subject}' in {path} has expired or is not valid yet: it is valid from {not_before} to {not_after}")
@@ -203,8 +205,8 @@ impl Tls {
     /// Waits until a client's certificate has expired or the current CAs no longer accept it, and returns the reason. Until then, its
     /// periodic checks let [`Self::expiring`] report that certificate.
     pub(crate) async fn withdrawn(&self, certificate: &ClientCertificate) -> io::Error {
-        let (mut in_force, interval) =
-            (self.0.in_force.subscribe(), Duration::from_millis(CLIENT_CHECK_INTERVAL_MS));
+        let mut in_force = self.0.in_force.subscribe();
+        let interval = Duration::from_millis(CLIENT_CHECK_INTERVAL_MS);
         loop {
             let verifier = in_force.borrow_and_update().verifier.clone();
             if let Err(refusal) = self.check_client(&*verifier, certificate) {

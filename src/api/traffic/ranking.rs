@@ -28,7 +28,8 @@ impl Ranking {
     /// Adds rows that each have one connection and one group of keys.
     pub(super) fn add_connections(&mut self, rows: impl Iterator<Item = TopRowForm>) {
         for row in rows {
-            let (mut client, mut prefix) = (row.clone(), TopRowForm::default());
+            let mut client = row.clone();
+            let mut prefix = TopRowForm::default();
             client.port = None;
             (prefix.prefix, prefix.load) = (row.prefix.clone(), row.load);
             self.reply.total += row.load;

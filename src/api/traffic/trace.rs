@@ -141,7 +141,8 @@ impl Trace {
 
     /// Counts a message that a client has sent in a stream.
     pub(crate) fn count_message(&self, bytes: usize) {
-        let (mut facts, mut load) = (self.facts(), LoadForm::default());
+        let mut facts = self.facts();
+        let mut load = LoadForm::default();
         facts.request_bytes = bytes as u64;
         (load.requests, load.received_bytes) = (1, facts.request_bytes);
         self.count(&facts, load);
@@ -150,7 +151,8 @@ impl Trace {
     /// Counts and logs the refusal of a message in a stream, if it is a denial.
     pub(crate) fn count_denial(&self, refusal: &Refusal) {
         if is_denial(refusal) {
-            let (facts, mut load) = (self.facts(), LoadForm::default());
+            let facts = self.facts();
+            let mut load = LoadForm::default();
             let line = facts.line(facts.denied_key.as_ref());
             load.errors = 1;
             self.traffic.count(&facts.origin, line.key.map(|key| &key.bytes[..]), load);
@@ -206,7 +208,8 @@ impl Pending<'_> {
     #[inline(never)]
     pub(crate) fn note_response(&mut self, status: u16, elapsed: Duration, response: &mut Response) {
         self.outcome = Some((status, elapsed));
-        let (mut facts, body) = (self.trace.facts(), response.body_mut());
+        let mut facts = self.trace.facts();
+        let body = response.body_mut();
         facts.response_bytes = facts.response_bytes.or_else(|| body.size_hint().exact());
         if facts.response_bytes.is_none() {
             *body = self.trace.clone().counted(std::mem::take(body));
@@ -226,7 +229,8 @@ impl Drop for Pending<'_> {
         load.sent_bytes = facts.response_bytes.unwrap_or(0);
         self.trace.count(&facts, load);
 
-        let (traffic, key) = (&self.trace.traffic, facts.key.as_ref());
+        let traffic = &self.trace.traffic;
+        let key = facts.key.as_ref();
         let line = |key| Line { route: self.route, status, elapsed: Some(elapsed), ..facts.line(key) };
         if facts.is_denied || matches!(status, Some(401 | 403)) {
             traffic.denied.write("denied a request", &line(facts.denied_key.as_ref().or(key)));
@@ -255,7 +259,8 @@ impl Renewal<'_> {
 
 impl Drop for Renewal<'_> {
     fn drop(&mut self) {
-        let (trace, elapsed) = (self.trace, self.began.elapsed());
+        let trace = self.trace;
+        let elapsed = self.began.elapsed();
         if self.outcome != Some(Ok(())) {
             let mut load = LoadForm::default();
             load.errors = 1;

@@ -30,7 +30,8 @@ impl BaseReader {
     ) -> Result<(Self, BackupHeader), Error> {
         let missing = || broken(Fault::NoBase { chain: directory.path(&name::stem(chain.id)) });
         let name = name::base_name(chain.id, chain.base.ok_or_else(missing)?.is_encrypted);
-        let (path, input) = (directory.path(&name), directory.open(&name, bar).map_err(as_fault)?);
+        let path = directory.path(&name);
+        let input = directory.open(&name, bar).map_err(as_fault)?;
         let mut reader = BackupReader::new(&path, input);
         let header = reader.header().map_err(as_fault)?;
         if (header.origin.cluster_id, header.revision) != (Some(chain.id.cluster_id), chain.id.base.revision)

@@ -42,7 +42,8 @@ pub fn check(path: &Path, access: &Access, visit: &mut dyn FnMut(&Report<'_>)) -
         return Err(StorageError::Directory { path: path.to_owned() }.into());
     }
     let mut checked = Checked { holes: Vec::new(), failure: None, backups };
-    let (mut restorable, mut verified) = (BTreeMap::new(), Vec::new());
+    let mut restorable = BTreeMap::new();
+    let mut verified = Vec::new();
     for (index, chain) in chains.iter().enumerate() {
         let name = directory.path(&stem(chain.id)).display().to_string();
         let (last, fault) = match verify(&mut directory, chain) {

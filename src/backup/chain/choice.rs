@@ -91,7 +91,8 @@ fn newer_backup(
     access: &Access,
     notes: Notes<'_>,
 ) -> Result<Option<Source>, Error> {
-    let (end, cluster_id) = (Chain::newest(chains), Some(chains[0].id.cluster_id));
+    let end = Chain::newest(chains);
+    let cluster_id = Some(chains[0].id.cluster_id);
     let backups = directory.single_backups()?;
     if let Some(other) = backups.last().filter(|it| it.cluster_id != cluster_id && it.time_ms() > end.time_ms)
     {
@@ -141,7 +142,8 @@ fn merge<'c>(
             && candidates.iter().all(|it| it.chain.id != chain.id)
     };
     let mut restorable = chains.iter().filter(is_shorter).map(Chain::end).max();
-    let (mut first_fault, mut users_known_until) = (None, None);
+    let mut first_fault = None;
+    let mut users_known_until = None;
     for candidate in &candidates {
         match candidate.merge(directory, part) {
             // The newest state must be restorable even if the cluster was lost before a poll could confirm its users.

@@ -73,8 +73,8 @@ impl Directory {
         if chains.is_empty() && !start.is_empty() {
             return Err(unknown().into());
         }
-        let (is_remote, start) =
-            (matches!(Location::parse(&path)?, Location::Object { .. }), start.to_owned());
+        let is_remote = matches!(Location::parse(&path)?, Location::Object { .. });
+        let start = start.to_owned();
         Ok((
             Self { path, is_remote, start, s3: args.s3.clone(), identities, prefetched: HashMap::new() },
             chains,

@@ -69,7 +69,8 @@ impl Replay {
         // A wrong key or a missing full backup is reported before the long part.
         let catalog = BaseReader::open(directory, chain, &ProgressBar::hidden())?.0.catalog();
         let mut replay = Self::new(stop, chain.id.base, Catalogs::new(stop, chain.id.base, catalog));
-        let (target, end) = (stop.target, chain.extent());
+        let target = stop.target;
+        let end = chain.extent();
         let needed = chain.changes.iter().filter(|file| stop.needs(file));
         let files: Vec<_> = needed.copied().collect();
         let bar = byte_bar("changes", files.iter().map(|file| file.bytes).fold(0, u64::saturating_add));
@@ -129,7 +130,9 @@ impl Replay {
         next: Revision,
         apply: Apply<'_>,
     ) -> Result<(), Error> {
-        let (mut current, mut at, mut digests) = (file.from, self.at, Digests::new());
+        let mut current = file.from;
+        let mut at = self.at;
+        let mut digests = Digests::new();
         let mut number = 0;
         while let Some(row) = reader.next_row().map_err(|error| change_error(path, error))? {
             let (key, put) = match row {

@@ -82,7 +82,8 @@ pub(super) struct Timeline<'c>(Vec<Span<'c>>);
 
 impl<'c> Timeline<'c> {
     pub(super) fn new(chains: impl Iterator<Item = &'c Chain>) -> Self {
-        let (chains, mut spans) = (Vec::from_iter(chains.filter(|chain| chain.base.is_some())), Vec::new());
+        let chains = Vec::from_iter(chains.filter(|chain| chain.base.is_some()));
+        let mut spans = Vec::new();
         for &chain in &chains {
             let span = |from, to, proof| Span { chain, from, to, proof, contradicted_by: None };
             spans.push(span(chain.id.base, chain.id.base, Proof::Successor(chain)));
@@ -117,7 +118,9 @@ impl<'c> Timeline<'c> {
     /// The whole seconds that none of the usable spans covers.
     fn gaps(&self, is_usable: impl Fn(&Span<'_>) -> bool) -> Vec<Hole> {
         let Some(last) = self.0.iter().max_by_key(|span| span.to.time_ms) else { return Vec::new() };
-        let (end, mut reached, mut holes) = (Span { from: last.to, ..*last }, &self.0[0], Vec::new());
+        let end = Span { from: last.to, ..*last };
+        let mut reached = &self.0[0];
+        let mut holes = Vec::new();
         for span in self.0.iter().filter(|span| is_usable(span)).chain([&end]) {
             let second_ms = whole_second_ms(span.from.time_ms);
             if second_ms > reached.to.time_ms {

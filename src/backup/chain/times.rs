@@ -53,7 +53,8 @@ pub(super) fn resolve<'c>(
             time(time_ms)
         ));
     }
-    let (mut found, mut failure) = (Vec::<(Span<'c>, Revision)>::new(), None);
+    let mut found = Vec::<(Span<'c>, Revision)>::new();
+    let mut failure = None;
     for span in spans {
         match span.proof {
             _ if found.iter().any(|(other, _)| other.chain.id == span.chain.id) => {}
@@ -79,7 +80,8 @@ fn search(
     notes: Notes<'_>,
 ) -> Result<Revision, Error> {
     let (path, mut reader) = open_changes(directory, chain.id, file, &ProgressBar::hidden())?;
-    let (mut revision, mut is_of_receipt) = (file.from.revision, false);
+    let mut revision = file.from.revision;
+    let mut is_of_receipt = false;
     while let Some(row) = reader.next_row().map_err(|error| change_error(&path, error))? {
         let ChangeRow::Revision(at) = row else { continue };
         // Times from the log are whole seconds, unless a writer raised them to just after the file's start.
@@ -100,7 +102,8 @@ fn search(
 }
 
 fn explain(directory: &Directory, chains: &[Chain], timeline: &Timeline<'_>, time_ms: u64) -> ChainError {
-    let (target, (last, next)) = (time(time_ms), timeline.around(time_ms));
+    let target = time(time_ms);
+    let (last, next) = timeline.around(time_ms);
     let mut spanning =
         chains.iter().filter(|it| it.id.base.time_ms < time_ms && time_ms <= it.extent().time_ms);
     let fault = spanning.find_map(|chain| {

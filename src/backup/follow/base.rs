@@ -38,7 +38,8 @@ pub(super) async fn start_chain(
         .filter(|ms| ms + SECOND_MS > before.reading.ms && clock.is_certain());
     at.time_ms = next_ms.map_or(at.time_ms, |ms| at.time_ms.min(ms.max(before.reading.ms)));
     let id = ChainId::new(cluster_id, at);
-    let (base, mut writer) = (job.base(id), Writer::new(job, Tail::new(id, clock, before.users)));
+    let base = job.base(id);
+    let mut writer = Writer::new(job, Tail::new(id, clock, before.users));
     let output = upload.insert(base.create_unchecked()?);
     let store = async {
         let mut sum = Sum::default();
@@ -93,7 +94,8 @@ pub(super) fn ensure_space(job: &Job<'_>, current: ChainId) -> Result<(), Storag
 async fn read_header(body: &mut BackupBody) -> Result<(BackupHeader, Bytes), Error> {
     let address = body.address().clone();
     let bad = |source| Error::BadTransfer { address: address.clone(), source };
-    let (mut decoder, mut front) = (BackupDecoder::default(), Vec::new());
+    let mut decoder = BackupDecoder::default();
+    let mut front = Vec::new();
     while let Some(chunk) = body.next_piece().await? {
         decoder.feed(&chunk);
         front.extend_from_slice(&chunk);

@@ -44,7 +44,8 @@ pub(super) struct Feed {
 
 impl Feed {
     pub(super) fn after(client: &KvClient, seen: Revision) -> Self {
-        let (client, pending) = (client.clone(), VecDeque::new());
+        let client = client.clone();
+        let pending = VecDeque::new();
         Self { client, watch: None, seen, pending, bytes: 0, stall_ms: STALL_MIN_MS, failure: None }
     }
 

@@ -58,7 +58,8 @@ pub(super) struct Poller {
 impl Poller {
     /// Asks for the times of the revisions from `from` on.
     pub(super) async fn take(&self, client: &KvClient, from: Revision) -> Result<Poll, ClientError> {
-        let (sent, last) = (Instant::now(), Revision(i64::MAX.cast_unsigned()));
+        let sent = Instant::now();
+        let last = Revision(i64::MAX.cast_unsigned());
         let times = if_served(client.revision_times(from.max(Revision(1)), last).await)?;
         let (ms, revision) = match &times {
             Some(times) => (times.now_ms, Revision(times.revision)),

@@ -57,7 +57,8 @@ pub(super) async fn run(job: &Job<'_>, id: ChainId, end: &Cell<Position>) -> Bre
 }
 
 async fn keep_listing(job: &Job<'_>, id: ChainId, end: &Cell<Position>) -> Break {
-    let (mut pause_ms, mut suspected) = (LIST_PAUSE_MIN_MS, None);
+    let mut pause_ms = LIST_PAUSE_MIN_MS;
+    let mut suspected = None;
     loop {
         sleep(Duration::from_millis(pause_ms)).await;
         let end = suspected.unwrap_or(end.get());
@@ -83,7 +84,8 @@ pub(super) async fn is_archived(job: &Job<'_>, id: ChainId) -> bool {
 }
 
 async fn keep_reading(job: &Job<'_>, id: ChainId) -> Break {
-    let (mut verified, mut pass_due) = (BTreeSet::new(), Instant::now());
+    let mut verified = BTreeSet::new();
+    let mut pass_due = Instant::now();
     loop {
         sleep(pass_due.duration_since(Instant::now()).clamp(PASS_PAUSE_MIN, NEW_FILES_PAUSE_MAX)).await;
         let Ok(chain) = chain::list_one(&job.settings.directory, id).await else { continue };
@@ -133,7 +135,9 @@ async fn verify(
         Kind::Seal => (chain::base_name(chain.id, file.is_encrypted), None),
         _ => (file.name(chain.id), Some(file.from)),
     };
-    let (stored, mut sum, began) = (directory.join(&name), Sum::default(), Instant::now());
+    let stored = directory.join(&name);
+    let mut sum = Sum::default();
+    let began = Instant::now();
     let seal = chain.seal().map(|seal| directory.join(&seal.name(chain.id)));
     let read = stored.read(async |chunk: &[u8]| {
         sum = sum.with(chunk);

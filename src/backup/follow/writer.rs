@@ -164,7 +164,8 @@ impl Writer {
 
     /// Reports the last round, and polls for the next one.
     async fn poll(&mut self, job: &Job<'_>) -> Result<Poll, Halt> {
-        let (complete_at, from) = (self.complete_at.take(), self.tail.first_to_poll());
+        let complete_at = self.complete_at.take();
+        let from = self.tail.first_to_poll();
         let mut asking = pin!(async {
             if let Some(complete_at) = complete_at {
                 // The report's short timeout also moves the client away from a member that hangs. If a

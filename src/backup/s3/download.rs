@@ -32,7 +32,8 @@ pub struct Download {
 impl Download {
     /// Reads an object into memory on the caller's runtime. Returns `None` if it has more than `max_bytes`.
     pub async fn at_most(object: Object, max_bytes: u64) -> Result<Option<Vec<u8>>, StorageError> {
-        let (stream, mut content) = (Stream { object, state: Cell::default() }, Vec::new());
+        let stream = Stream { object, state: Cell::default() };
+        let mut content = Vec::new();
         while let Some(chunk) = stream.next().await? {
             content.extend_from_slice(&chunk);
             if content.len() as u64 > max_bytes {

@@ -54,7 +54,9 @@ impl Limits {
         activity: &Activity,
         mut attempt: impl FnMut() -> F,
     ) -> Result<T, Failure> {
-        let (mut pause, mut deadline, mut last) = (BACKOFF_MIN, None, None);
+        let mut pause = BACKOFF_MIN;
+        let mut deadline = None;
+        let mut last = None;
         // Time that failed attempts may have spent on sending the body. It does not count against the
         // timeout.
         let mut sending = Duration::ZERO;
@@ -105,7 +107,8 @@ impl Activity {
     }
 
     async fn unless_stalled<T>(&self, limit: Duration, attempt: impl Future<Output = T>) -> Option<T> {
-        let (mut attempt, limit) = (pin!(attempt), limit + self.transfer);
+        let mut attempt = pin!(attempt);
+        let limit = limit + self.transfer;
         while self.last().elapsed() < limit {
             if let Ok(done) = tokio::time::timeout_at(self.last() + limit, &mut attempt).await {
                 return Some(done);

@@ -91,7 +91,9 @@ fn read_credentials(path: &Path, profile: Option<&str>) -> Result<Credentials, S
 /// Reads a profile in the format of `~/.aws/credentials`. Lines before any section belong to every profile, so a file of
 /// environment variables works too.
 fn parse_credentials(text: &str, profile: &str) -> Result<Credentials, String> {
-    let (mut values, mut is_in_profile, mut lacks_profile) = (Vec::new(), true, None);
+    let mut values = Vec::new();
+    let mut is_in_profile = true;
+    let mut lacks_profile = None;
     for (number, line) in text::lines(text).filter(|(_, line)| !line.starts_with(';')) {
         if let Some((section, _)) = line.strip_prefix('[').and_then(|line| line.split_once(']')) {
             is_in_profile = section.trim() == profile;

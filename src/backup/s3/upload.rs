@@ -79,7 +79,8 @@ struct Shared {
 impl Upload {
     pub fn new(object: Object, may_replace: bool) -> Self {
         let shared = Shared { object, id: OnceCell::new(), sending: Semaphore::new(PARTS_SENDING_MAX_COUNT) };
-        let (filling, queued) = (Vec::with_capacity(PART_BYTES), VecDeque::new());
+        let filling = Vec::with_capacity(PART_BYTES);
+        let queued = VecDeque::new();
         Self {
             shared: Arc::new(shared),
             filling,
@@ -121,8 +122,8 @@ impl Upload {
         let max = ByteSize(PART_BYTES as u64 * u64::from(PARTS_MAX_COUNT));
         let number =
             number.filter(|number| *number <= PARTS_MAX_COUNT).ok_or(StorageError::TooLarge { max })?;
-        let (shared, part) =
-            (self.shared.clone(), std::mem::replace(&mut self.filling, Vec::with_capacity(PART_BYTES)));
+        let shared = self.shared.clone();
+        let part = std::mem::replace(&mut self.filling, Vec::with_capacity(PART_BYTES));
         let task = tokio::spawn(async move { shared.send_part(number, part.into()).await });
         self.queued.push_back(AbortOnDropHandle::new(task));
         Ok(())
@@ -144,7 +145,8 @@ impl Upload {
         while !self.queued.is_empty() {
             self.await_part().await?;
         }
-        let (object, id) = (&self.shared.object, self.shared.id.get().expect("a backup has a part"));
+        let object = &self.shared.object;
+        let id = self.shared.id.get().expect("a backup has a part");
         let (bucket, credentials, key) = object.address();
         let activity = Activity::begin(0);
         let attempt = || async {
@@ -175,7 +177,8 @@ impl Upload {
 
     /// Checks the size and the end of the object that the store serves.
     async fn verify(&self) -> Result<(), StorageError> {
-        let (object, start) = (&self.shared.object, self.bytes - self.tail.len() as u64);
+        let object = &self.shared.object;
+        let start = self.bytes - self.tail.len() as u64;
         let (bucket, credentials, key) = object.address();
         let action = bucket.get_object(credentials, key);
         let attempt = || async {

@@ -36,7 +36,8 @@ pub(super) fn read_only_file<T>(
     };
     let mut buffer = vec![0; RECOMMENDED_BUFFER_SIZE];
     let archive = ZipArchive::from_file(archive, &mut buffer).map_err(|error| corrupt(&error))?;
-    let (mut entries, mut only) = (archive.entries(&mut buffer), None);
+    let mut entries = archive.entries(&mut buffer);
+    let mut only = None;
     while let Some(entry) = entries.next_entry().map_err(|error| corrupt(&error))? {
         if entry.is_dir() || entry.file_path().as_bytes().starts_with(ATTRIBUTES_DIRECTORY) {
             continue;

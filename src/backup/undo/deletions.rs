@@ -31,7 +31,8 @@ impl Deletions {
     /// Only the outcome of a transaction counts. A key that it deletes and puts again was never missing, and a key that it
     /// creates and deletes again never existed.
     pub async fn into_rows(self, mut start: Rows<'_>) -> Result<Rows<'static>, Error> {
-        let (mut changes, mut deleted) = (self.changes.finish()?, Spool::default());
+        let mut changes = self.changes.finish()?;
+        let mut deleted = Spool::default();
         let mut next = changes.pop()?;
         while let Some(key) = next.as_ref().map(|change| change.key.clone()) {
             let is_selected = start.selection.contains(&key);

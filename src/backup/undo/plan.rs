@@ -145,7 +145,8 @@ impl Plan {
         last_changes: Option<LastChanges>,
         rules: Rules,
     ) -> Result<Self, Error> {
-        let (selection, began) = (current.selection.clone(), current.revision());
+        let selection = current.selection.clone();
+        let began = current.revision();
         let mut plan = Self {
             tally: Tally {
                 source_revision: (rules.basis != Basis::Export).then_some(old.revision()),

@@ -89,7 +89,8 @@ impl<'a> Writer<'a> {
 
     /// The changes that fit into the next transaction, but at least one. If more remain, `pending` is not empty.
     fn next_batch(&mut self) -> Result<Vec<Change>, Error> {
-        let (mut batch, mut size) = (Vec::new(), Size::default());
+        let mut batch = Vec::new();
+        let mut size = Size::default();
         loop {
             if self.pending.is_empty() {
                 self.pending.extend(self.plan.pop()?);
@@ -159,7 +160,8 @@ impl<'a> Writer<'a> {
                 }
             }
         }
-        let (mut leases, mut ended) = (Leases::queried(), Vec::new());
+        let mut leases = Leases::queried();
+        let mut ended = Vec::new();
         for change in batch {
             ended.push(leases.has_ended(self.client, change.lease).await?);
         }

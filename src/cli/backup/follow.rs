@@ -56,7 +56,8 @@ fn print(terminal: &mut Terminal<'_>, line: Line<'_>) {
         }
         Line::Note(text) => terminal.note(text),
         Line::Event { event, chain, at, reason } => {
-            let (chain, revision) = (chain.display().to_string(), at.revision.0);
+            let chain = chain.display().to_string();
+            let revision = at.revision.0;
             let line = if terminal.is_json() {
                 let form = json!({ "event": event, "chain": chain, "revision": revision, "time_ms": at.time_ms, "reason": reason });
                 printable::json_message(&form.to_string())

@@ -15,7 +15,8 @@ use crate::output::Terminal;
 /// Lists the backups and then the chains, each the oldest first.
 pub(crate) async fn list(terminal: &mut Terminal<'_>, args: &BackupArgs) -> Result<Exit, CliError> {
     let directory = Destination::new(&args.file, &args.source.access().s3)?.into_directory();
-    let (backups, chains) = (retention::list(&directory).await?, chain::list(&directory).await?);
+    let backups = retention::list(&directory).await?;
+    let chains = chain::list(&directory).await?;
     let holes = chain::holes(&Vec::from_iter(chains.iter().map(Chain::without_truncated)));
     let path = |name: &str| directory.join(name).path().display().to_string();
     if terminal.is_json() {

@@ -36,7 +36,8 @@ pub(super) struct Connection {
 impl Connection {
     /// Separates the global flags from the other arguments.
     pub(super) fn split_off(arguments: &[OsString]) -> (Self, Vec<OsString>) {
-        let (mut connection, mut rest) = (Self::default(), Vec::new());
+        let mut connection = Self::default();
+        let mut rest = Vec::new();
         let mut words = arguments.iter().map(OsString::as_os_str);
         while let Some(word) = words.next() {
             if word == "--" {

@@ -43,7 +43,8 @@ fn etcdctl(note: &str) -> Translation {
 }
 
 fn keys(call: &Call) -> Translation {
-    let (operands, has_prefix) = (&call.operands[..], call.has("--prefix"));
+    let operands = &call.operands[..];
+    let has_prefix = call.has("--prefix");
     match (call.name, operands) {
         ("get", _) => get(call),
         ("ls" | "list" | "keys", [] | [_]) => aspen(

@@ -76,7 +76,8 @@ impl<'c> Follower<'c> {
 
     /// Copies changes as they come. When it is interrupted, it goes on to the last change that the source has made by then.
     pub(super) async fn follow(&mut self, mut interrupts: Interrupts) -> Result<(), CliError> {
-        let (old, stop) = (self.old, Notify::new());
+        let old = self.old;
+        let stop = Notify::new();
         old.outlast_outages();
         let interrupted_twice = async {
             interrupts.next().await;
@@ -101,7 +102,8 @@ impl<'c> Follower<'c> {
         progress.note("mirroring changes. To switch over, stop the applications, interrupt this command, and then start them against this cluster");
         let mut syncs = tokio::time::interval_at(Instant::now() + LEASE_SYNC_INTERVAL, LEASE_SYNC_INTERVAL);
         syncs.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut ended, mut was_kept) = (Ended::default(), self.keeps_revisions());
+        let mut ended = Ended::default();
+        let mut was_kept = self.keeps_revisions();
         let mut warn_once = |is_kept: bool| {
             if std::mem::replace(&mut was_kept, is_kept) && !is_kept {
                 progress.note(RENUMBERED);
@@ -132,7 +134,8 @@ impl<'c> Follower<'c> {
     }
 
     async fn catch_up(&mut self, watch: &mut OldWatch) -> Result<(), CliError> {
-        let (old, ended) = (self.old, self.compare_leases().await?);
+        let old = self.old;
+        let ended = self.compare_leases().await?;
         let last = ended.by_revision;
         let rest = async {
             while self.revision() < last {

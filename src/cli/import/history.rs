@@ -43,7 +43,8 @@ impl History {
 
     /// Checks that a new connection leads to the same history.
     pub(super) async fn verify(&self, connection: &Connection) -> Result<(), Failure> {
-        let (seen, newest) = (self.revision.get(), self.newest.borrow().clone());
+        let seen = self.revision.get();
+        let newest = self.newest.borrow().clone();
         let header = connection.call::<RangeResponse>(RANGE, &probe(0)).await?.header.unwrap_or_default();
         if *self.cluster_id.get_or_init(|| header.cluster_id) != header.cluster_id {
             return Err(Failure::Replaced("it has another cluster ID".to_owned()));

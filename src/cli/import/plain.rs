@@ -61,7 +61,8 @@ impl Writer {
 
 /// How many of the first events go into one write, which sets a key once. It is at least one.
 fn count_for_one_write(events: &[Event]) -> usize {
-    let (mut keys, mut bytes) = (BTreeSet::new(), 0);
+    let mut keys = BTreeSet::new();
+    let mut bytes = 0;
     let fitting = events.iter().map(kv).take(WRITE_MAX_OPS).take_while(|kv| {
         // The key is in the comparison too.
         bytes += 2 * kv.key.len() + kv.value.len();

@@ -229,7 +229,8 @@ impl<'t> Old<'t> {
         let limit = self.timeout.map_or(ATTEMPT_TIMEOUT, |timeout| timeout.min(ATTEMPT_TIMEOUT));
         let mut repetitions = 0;
         loop {
-            let (began, mut used) = (Instant::now(), None);
+            let began = Instant::now();
+            let mut used = None;
             let attempt = Box::pin(async {
                 let connection = self.connection().await?;
                 used = Some(connection.clone());

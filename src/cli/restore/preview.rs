@@ -24,7 +24,8 @@ pub(super) async fn run(
     args: &RestoreArgs,
 ) -> Result<Exit, CliError> {
     let mut reader = BackupReader::open(source)?;
-    let (header, catalog) = (reader.header()?, reader.catalog().cloned());
+    let header = reader.header()?;
+    let catalog = reader.catalog().cloned();
     drop(reader);
     warn_of_conversion(terminal, source);
     if let Err(error) = catalog::probe(client).await

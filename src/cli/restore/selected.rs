@@ -144,7 +144,8 @@ async fn open_history<'c>(
     if through > newest {
         return Err(Error::RevisionNotReached { through }.into());
     }
-    let (window, mut deletions) = (window(revision, Some(through))?, Deletions::default());
+    let window = window(revision, Some(through))?;
+    let mut deletions = Deletions::default();
     note_window(terminal, revision, through);
     for range in selection.ranges() {
         history::of_cluster(client, range, window, false, |event| deletions.add(event)).await?;

@@ -52,7 +52,9 @@ pub(super) async fn run(
     if skips_users {
         terminal.note("warning: the output has no users, roles and clients, so a restore of it does not enable authentication");
     }
-    let (file, keys, revision) = (path.display().to_string(), header.keys, header.revision);
+    let file = path.display().to_string();
+    let keys = header.keys;
+    let revision = header.revision;
     terminal.result(
         &serde_json::json!({ "file": file, "keys": keys, "backup_revision": revision }),
         &format!("{file}: {} at revision {revision}", key_count(keys)),

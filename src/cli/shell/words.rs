@@ -28,7 +28,9 @@ pub(super) struct Typed {
 
 impl Typed {
     pub(super) fn scan(text: &str) -> Self {
-        let (mut typed, mut quote, mut rest) = (Self::default(), None, text.as_bytes());
+        let mut typed = Self::default();
+        let mut quote = None;
+        let mut rest = text.as_bytes();
         while let Some(&byte) = rest.split_off_first() {
             let offset = text.len() - rest.len() - 1;
             match (quote, byte) {

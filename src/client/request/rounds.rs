@@ -193,10 +193,12 @@ impl Http {
         judge: Judge<R>,
         progress: &mut Progress,
     ) -> Option<Result<R, ClientError>> {
-        let (has_received, mut is_next_due) = (AtomicBool::new(false), true);
+        let has_received = AtomicBool::new(false);
+        let mut is_next_due = true;
         let mut queue = VecDeque::from(self.targets.in_order());
-        let (mut asked, mut worth_retrying, mut in_flight) =
-            (Vec::new(), Vec::new(), FuturesUnordered::new());
+        let mut asked = Vec::new();
+        let mut worth_retrying = Vec::new();
+        let mut in_flight = FuturesUnordered::new();
         progress.outlook = RetryOutlook::None;
         loop {
             // No attempt starts after the deadline, because its timeout would replace the true cause in the error.

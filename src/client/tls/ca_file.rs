@@ -106,7 +106,8 @@ impl CaFile {
         if self.certificates().contains(shown) {
             return check_listed(shown, 0, now, purpose);
         }
-        let (shown, algorithms) = (EndEntityCert::try_from(shown)?, self.algorithms.all);
+        let shown = EndEntityCert::try_from(shown)?;
+        let algorithms = self.algorithms.all;
         let check =
             |path: &VerifiedPath<'_>| check_shown(path).and_then(|()| self.check_anchor(path, now, purpose));
         let (issuers, leaves) = (&self.issuers.roots, &self.leaves.roots);

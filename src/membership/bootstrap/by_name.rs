@@ -155,7 +155,8 @@ fn bootstrap(
         ));
     }
     let own_names: Vec<String> = poll.iter().map(|(name, _)| name.clone()).collect();
-    let (mut roster, mut own_id) = (Roster::default(), NodeId(0));
+    let mut roster = Roster::default();
+    let mut own_id = NodeId(0);
     for (node_id, (name, reached)) in (1..).map(NodeId).zip(poll) {
         let info = match &reached[..] {
             _ if name == own_name => {

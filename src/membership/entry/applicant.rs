@@ -201,7 +201,8 @@ impl Applicant {
             }
             return Some(Outcome::Decided(Decision::Copy));
         }
-        let (probe, cause) = (&mut round.probe, round.request.application.cause);
+        let probe = &mut round.probe;
+        let cause = round.request.application.cause;
         let has_names = cx.settings.has_host_names || !cx.settings.names.is_empty();
         if has_names && !probe.resolves && !found.iter().any(|member| probe.is_ended_by(member)) {
             probe.resolves = true;
@@ -256,7 +257,8 @@ impl Applicant {
             Some(Answer::Decided(Decision::Admitted { node_id, by_ticket }, members)) => {
                 cx.log(Level::Info, format!("admitted to cluster {cluster_id} as node {node_id}"));
                 let secret = self.secret().filter(|_| by_ticket).unwrap_or(Secret::Own);
-                let (ticket, incarnation) = (Ticket { cluster_id, members, secret }, joiner.incarnation);
+                let ticket = Ticket { cluster_id, members, secret };
+                let incarnation = joiner.incarnation;
                 let has_data = cause != Cause::Empty;
                 return Some(Outcome::Admitted(Admission { node_id, incarnation, ticket, host, has_data }));
             }

@@ -77,7 +77,8 @@ impl Founder {
         answers: &Answers,
         fresh: ClusterId,
     ) -> Stage {
-        let (founders, first) = (self.founders.clone(), self.founders.first());
+        let founders = self.founders.clone();
+        let first = self.founders.first();
         let taken = match verdict(own, &founders, answers) {
             Verdict::Wait(reason) => return self.wait(cx, reason),
             Verdict::Ready(_) if Some(first) != node.directory.node_id => {

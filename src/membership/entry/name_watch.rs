@@ -96,7 +96,9 @@ impl NameWatch {
     }
 
     fn report(&mut self, cx: &mut Context, node: &Observation) {
-        let (mut split, mut mismatches, mut since) = (Vec::new(), Vec::new(), BTreeMap::new());
+        let mut split = Vec::new();
+        let mut mismatches = Vec::new();
+        let mut since = BTreeMap::new();
         let own = node.directory.cluster_id;
         let foreign_cluster = |it: &Reached| match it {
             Reached::Other(_, Affiliation::Member { cluster_id, .. }) if Some(*cluster_id) != own => {
@@ -140,7 +142,8 @@ fn connected_holder(node: &Observation, name: &str) -> Option<PublicKey> {
 
 /// Describes what a host name leads to instead of its recorded member. Returns `None` if it is right, or the member is not connected.
 fn mismatch(node: &Observation, name: &str, reached: &[Reached]) -> Option<String> {
-    let (holder, own) = (connected_holder(node, name)?, node.directory.key);
+    let holder = connected_holder(node, name)?;
+    let own = node.directory.key;
     let key_of = |reached: &Reached| match reached {
         Reached::Own => Some(own),
         Reached::Other(info, _) => Some(info.public_key),
@@ -169,7 +172,8 @@ fn record(cx: &mut Context, node: &Observation, poll: &[Polled]) {
         let is_taken = directory.keys.get(name).is_some_and(|holder| members.contains(holder));
         Some((name.clone(), member_at(&cx.settings, directory.cluster_id, (name, is_taken), reached)?))
     };
-    let (leads, mut keys): (Keys, Keys) = (poll.iter().filter_map(lead).collect(), directory.keys.clone());
+    let leads: Keys = poll.iter().filter_map(lead).collect();
+    let mut keys: Keys = directory.keys.clone();
     assign(&mut keys, &cx.settings.names, &members, &leads);
     if !leads.is_empty() && keys != directory.keys {
         cx.act(Action::Store(Record::Names(leads)));

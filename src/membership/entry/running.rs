@@ -189,7 +189,8 @@ impl Running {
             self.applicant.attempts = 0;
             return self.join(cx);
         };
-        let (directory, cause) = (&node.directory, application.cause);
+        let directory = &node.directory;
+        let cause = application.cause;
         // An initial member may agree to a bootstrap during this round, and then find the new cluster before its first election.
         let may_yet_agree = cause == Cause::Empty && self.founder.is_some() && !self.has_found_cluster;
         let is_expected = directory.came_in || directory.founding.is_some() || may_yet_agree;
@@ -198,7 +199,8 @@ impl Running {
         (self.is_calling, self.cause) = (true, cause);
         // An empty directory's cluster ID is ignored: it came from the first cluster that connected, which may no longer exist.
         let own = directory.cluster_id.filter(|_| cause != Cause::Empty);
-        let (excluded_from, host) = (directory.diverged_from(), directory.host());
+        let excluded_from = directory.diverged_from();
+        let host = directory.host();
         self.applicant.begin(cx, Request { application, own, excluded_from, host, peers: Vec::new() });
     }
 

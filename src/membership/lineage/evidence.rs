@@ -59,7 +59,8 @@ impl Evidence {
     /// Checks an introduction, made after `began`, for a rollback. `acknowledged` is the last committed entry that its node
     /// has acknowledged to this leader.
     pub fn weigh(&self, other: &Introduction, acknowledged: Option<LogId>, began: Instant) -> Weight {
-        let (next, is_newer) = (&other.process, self.changed_at.is_some_and(|at| at >= began));
+        let next = &other.process;
+        let is_newer = self.changed_at.is_some_and(|at| at >= began);
         if is_newer {
             return if self.has_accepted(next) { Weight::UpToDate } else { Weight::Overtaken };
         }

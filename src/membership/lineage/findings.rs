@@ -153,7 +153,9 @@ impl Participation {
     }
 
     fn excluded(&self, own: &Own, exclusion: Exclusion, setting: Setting<'_>) -> Finding {
-        let (node_id, held, choices) = (own.node_id(), own.revision, setting.choices());
+        let node_id = own.node_id();
+        let held = own.revision;
+        let choices = setting.choices();
         let reached = |revision: Option<Revision>| {
             revision.map(|revision| format!(", which had reached revision {revision}")).unwrap_or_default()
         };

@@ -146,7 +146,8 @@ impl<'a> Plan<'a> {
 
     /// The step that removes members which the voters' configured member lists no longer name, if one is safe now.
     fn dropped(&mut self) -> Option<Step> {
-        let (view, setting) = (self.view, self.view.setting());
+        let view = self.view;
+        let setting = self.view.setting();
         #[cfg(madsim)]
         if planted::has(Bug::SilenceRemoves)
             && let Some(old) = view.voting().find(|it| it.contact == Contact::Silent)
@@ -241,7 +242,8 @@ impl<'a> Plan<'a> {
 
     /// Reports the differences between the lists and the membership that no step removes.
     fn report_lists(&mut self) {
-        let (view, setting) = (self.view, self.view.setting());
+        let view = self.view;
+        let setting = self.view.setting();
         let listed = || view.voting().filter_map(Seen::list).flatten();
         let by_entry: BTreeMap<_, _> = listed().map(|listed| (listed.entry(), listed.label())).collect();
         let present = listed().filter(|listed| view.members.values().any(|member| member.is(listed)));

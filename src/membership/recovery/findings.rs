@@ -33,7 +33,8 @@ pub(super) fn stopped(own: &str, recovered: &str, dir: &Path, has_list: bool) ->
         true => "with the same settings",
         false => "without node_id and with `--join TICKET`, from `aspen ticket new` on the recovered node",
     };
-    let (resume, dir) = (offline_command("resume", dir), quoted_absolute(dir));
+    let resume = offline_command("resume", dir);
+    let dir = quoted_absolute(dir);
     let action = format!(
         "to join the recovered cluster, stop this node, run `mv {dir} {dir}.old`, and start it {how}. To keep the old cluster instead, stop the recovered one and this node, run `{resume}`, and start this node"
     );

@@ -169,8 +169,8 @@ impl Watch {
     /// Whether the record has changed enough since `saved` to be written again. `is_complete` says whether all members are connected.
     pub fn is_save_due(&self, saved: &Record, own: &Own, is_complete: bool) -> bool {
         let interval_ms = if is_complete { SAVE_INTERVAL_MS } else { SAVE_DEGRADED_INTERVAL_MS };
-        let (now, end_ms) =
-            (&self.record, |record: &Record| record.quorum_ms.last().map_or(0, |span| *span.end()));
+        let now = &self.record;
+        let end_ms = |record: &Record| record.quorum_ms.last().map_or(0, |span| *span.end());
         (&now.own, &now.heard, &now.seen_at_ms) != (&saved.own, &saved.heard, &saved.seen_at_ms)
             || !own.members.is_empty() && end_ms(now).abs_diff(end_ms(saved)) >= interval_ms
     }
@@ -237,7 +237,8 @@ impl Watch {
     }
 
     fn decide(&mut self, own: &Own) -> bool {
-        let (record, running_for) = (&mut self.record, own.now - self.started_at);
+        let record = &mut self.record;
+        let running_for = own.now - self.started_at;
         let mut has_changed = false;
         for (recovery, heard) in &mut record.heard {
             let is_original = recovery.key == own.key;

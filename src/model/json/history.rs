@@ -119,7 +119,8 @@ impl HistoryForm {
         };
         range.validate().map_err(|error| FormError::Limit { field: "prefix".to_owned(), error })?;
         let from = resume.or(from.map(|revision| HistoryPosition { revision, index: 0 }));
-        let (to, limit) = (Revision(to.unwrap_or(u64::MAX)), limit.unwrap_or(u64::MAX));
+        let to = Revision(to.unwrap_or(u64::MAX));
+        let limit = limit.unwrap_or(u64::MAX);
         Ok(HistoryQuery { range, from, to, limit, keys_only })
     }
 }

@@ -44,7 +44,8 @@ pub(super) fn check(
 
 /// Refuses to start a cluster of one in an environment that was written for a larger cluster of etcd.
 fn check_etcd_cluster(loaded: &Loaded) -> Result<(), ConfigError> {
-    let (config, count) = (&loaded.config, loaded.etcd_variables.member_count);
+    let config = &loaded.config;
+    let count = loaded.etcd_variables.member_count;
     if count < 2 || !config.starts_alone() || !matches!(config.read_join_ticket(), Ok(None)) {
         return Ok(());
     }

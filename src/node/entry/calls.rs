@@ -99,8 +99,9 @@ impl Driver<'_> {
             }
             Node::Running(node, _) => (node.tickets.metadata.incarnation(), node.known_members(&members)),
         };
-        let (secret, wants_vote, supports) =
-            (self.secret(secret), self.settings().wants_vote, ClusterVersion::NEWEST);
+        let secret = self.secret(secret);
+        let wants_vote = self.settings().wants_vote;
+        let supports = ClusterVersion::NEWEST;
         let request = JoinRequest { cluster_id, secret, incarnation, wants_vote, supports, info: None };
         let answer = ask_to_join(&*self.endpoint().await?, &members, request).await;
         Ok(Event::Joined(answer.map(|welcomed| (welcomed.node_id, welcomed.members))))
@@ -145,7 +146,8 @@ impl Driver<'_> {
 
     /// The nodes at the host names in `peers`, and at those in `initial_cluster`.
     async fn nodes_at_host_names(&self) -> Result<Vec<NodeInfo>, NodeError> {
-        let (settings, mut hosts) = (self.settings.borrow().clone(), Vec::new());
+        let settings = self.settings.borrow().clone();
+        let mut hosts = Vec::new();
         for (peer, entry) in settings.peers.iter().zip(&settings.config.peers) {
             hosts.extend(
                 entry.host_names().iter().map(|host| self.resolve(peer.info.public_key, host.clone())),
@@ -175,7 +177,8 @@ impl Driver<'_> {
         application: Application,
         ticket: Option<Secret>,
     ) -> Result<Event, NodeError> {
-        let (own_secret, ticket) = (self.secret(Secret::Own), ticket.map(|name| self.secret(name)));
+        let own_secret = self.secret(Secret::Own);
+        let ticket = ticket.map(|name| self.secret(name));
         let position = match self.node {
             Node::Running(node, _) => node.dialer.guard().position_for(application.held).await,
             Node::Starting(node) => Ok(*lock(&node.committed)),

@@ -173,9 +173,11 @@ impl Running {
         let in_force = settings.borrow().clone();
         self.resolve_names(&in_force);
         servers.send_replace(in_force.names.map(|names| {
-            let (node, settings) = (self.clone(), settings.clone());
+            let node = self.clone();
+            let settings = settings.clone();
             Arc::new(NameServer::new(names.secret, move |key, request| {
-                let (node, settings) = (node.clone(), settings.clone());
+                let node = node.clone();
+                let settings = settings.clone();
                 async move {
                     let answer = node.answer(&settings, key, request).await;
                     answer.unwrap_or_else(|refusal| Answer::Refused(refusal.to_string()))

@@ -77,7 +77,8 @@ impl Starting {
         medium: &Medium,
         ticket: Option<JoinTicket>,
     ) -> Box<Self> {
-        let (config, key) = (&settings.config, identity.public_key());
+        let config = &settings.config;
+        let key = identity.public_key();
         let reach = reach(config, identity, ticket.as_ref());
         Box::new(Self {
             settings: settings.clone(),
@@ -268,7 +269,8 @@ impl Starting {
         }
         self.servers.send_replace(affiliation.zip(self.settings.names.as_ref()).map(
             |(affiliation, listed)| {
-                let (dialed_as, names) = (self.dialed.clone(), listed.texts());
+                let dialed_as = self.dialed.clone();
+                let names = listed.texts();
                 Arc::new(NameServer::new(listed.secret.clone(), move |_, request| {
                     let Request::Affiliation { dialed } = request else {
                         return ready(Answer::Refused("it is not a member".to_owned()));

@@ -54,7 +54,8 @@ impl<S: Subscriber> Layer<S> for RecentProblems {
         }
         let mut message = Message::default();
         event.record(&mut message);
-        let (at_ms, level) = (now_ms(), if level == Level::ERROR { "error" } else { "warn" });
+        let at_ms = now_ms();
+        let level = if level == Level::ERROR { "error" } else { "warn" };
         let target = event.metadata().target().to_owned();
         let mut problems = self.lock();
         if problems.len() == RECENT_PROBLEMS_MAX_COUNT {

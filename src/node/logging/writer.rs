@@ -89,7 +89,8 @@ impl Writer {
         if self.backlog.is_stalled.load(Relaxed) {
             return;
         }
-        let (began, left) = (Instant::now(), WAIT_PER_SECOND.saturating_sub(self.waited().time));
+        let began = Instant::now();
+        let left = WAIT_PER_SECOND.saturating_sub(self.waited().time);
         if written.recv_timeout(left).is_err() {
             self.backlog.is_stalled.store(true, Relaxed);
         }

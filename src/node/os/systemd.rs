@@ -142,7 +142,8 @@ impl Systemd {
         let interval = self.watchdog.map_or(status_interval, |watchdog| (watchdog / 3).min(status_interval));
         let mut ticks = tokio::time::interval(interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut last_sent, mut named) = (String::new(), None);
+        let mut last_sent = String::new();
+        let mut named = None;
         loop {
             ticks.tick().await;
             let status = self.cluster.status();

@@ -13,7 +13,9 @@ use crate::os::systemd;
 
 /// Migrates the directory if it needs that, with progress in the log and in the status of the systemd unit.
 pub(crate) async fn run(dir: &Path, asked_to_stop: &CancellationToken) -> Result<(), MigrationError> {
-    let (dir, asked_to_stop, began) = (dir.to_owned(), asked_to_stop.clone(), Instant::now());
+    let dir = dir.to_owned();
+    let asked_to_stop = asked_to_stop.clone();
+    let began = Instant::now();
     let migration = tokio::task::spawn_blocking(move || {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         migration::migrate(&disk, &dir, &mut |progress| {

@@ -74,7 +74,8 @@ impl Resources {
     ) -> Result<(Self, Listeners), NodeError> {
         let data_dir = DataDir::open(&config.data_dir)?;
         if data_dir.path().join(HIQLITE_DIR).exists() {
-            let (dir, backend) = (data_dir.path().to_owned(), "hiqlite");
+            let dir = data_dir.path().to_owned();
+            let backend = "hiqlite";
             return Err(NodeError::OtherBackend { dir, holds: HIQLITE_DIR, backend });
         }
         // Only a node on `Medium::DataDir` may migrate or otherwise change the data that the directory holds.
@@ -88,8 +89,8 @@ impl Resources {
             config.secret_key_file.as_deref(),
             config.credentials_dir.as_deref(),
         )?;
-        let (members, ticket) =
-            (MemberSettings::of(&config, config.listed_peers()?)?, read_join_ticket(&config));
+        let members = MemberSettings::of(&config, config.listed_peers()?)?;
+        let ticket = read_join_ticket(&config);
         let mut repaired = None;
         if is_on_disk {
             entry::carry_out_admission(data_dir.path(), identity.public_key())?;
@@ -111,7 +112,8 @@ impl Resources {
             config.node_id = listed_id(&config, identity.public_key())?;
         }
         // Check these files before the node waits for its cluster, or uses up its ticket.
-        let (access, tls) = (AccessList::new(configured_access(&config)?), load_tls(&config)?);
+        let access = AccessList::new(configured_access(&config)?);
+        let tls = load_tls(&config)?;
         medium.claim(&config, data_dir.path(), ticket.is_some())?;
         refuse_missing_metadata(&medium, data_dir.path())?;
         let ticket =

@@ -114,7 +114,9 @@ fn storage(
         tasks.vital("the data directory check", presence::watch(presence.clone()));
     }
     if let Medium::Memory(disk) = medium {
-        let (raft, dir, stop) = (started.raft.clone(), data_dir.path().to_owned(), tasks.stop.clone());
+        let raft = started.raft.clone();
+        let dir = data_dir.path().to_owned();
+        let stop = tasks.stop.clone();
         tasks.serve("in-memory storage", medium::watch(disk.clone(), raft, metadata.node_id(), dir, stop));
     }
 }
@@ -150,7 +152,8 @@ fn membership(tasks: &Tasks<'_>, member: &Member<'_>) {
 }
 
 fn addresses(tasks: &Tasks<'_>, Member { resources, started, services, api, .. }: &Member<'_>) {
-    let (dialer, metadata) = (&started.dialer, resources.metadata.clone());
+    let dialer = &started.dialer;
+    let metadata = resources.metadata.clone();
     let dir = resources.data_dir.path().to_owned();
 
     tasks.keep("gossip", dialer, |dialer| async move { Gossip::new(dialer).ask_members().await });

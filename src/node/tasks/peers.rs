@@ -54,7 +54,8 @@ pub(super) async fn save_peers(dialer: Dialer, metadata: Metadata) -> Result<(),
     loop {
         let known = (dialer.book().to_keep(), dialer.book().once_members());
         if known != saved {
-            let (metadata, (peers, once_members)) = (metadata.clone(), known.clone());
+            let metadata = metadata.clone();
+            let (peers, once_members) = known.clone();
             tokio::task::spawn_blocking(move || metadata.save_peers(&peers, &once_members)).await??;
             saved = known;
         }
@@ -66,7 +67,8 @@ pub(super) async fn save_peers(dialer: Dialer, metadata: Metadata) -> Result<(),
 pub(super) async fn write_endpoint_file(dialer: Dialer, dir: PathBuf) -> Result<(), anyhow::Error> {
     let mut moves = dialer.endpoint.own_moves();
     loop {
-        let (dir, ticket) = (dir.clone(), NodeTicket(dialer.endpoint.own_peer()).to_string());
+        let dir = dir.clone();
+        let ticket = NodeTicket(dialer.endpoint.own_peer()).to_string();
         let write = move || data_dir::write_endpoint_file(&dir, &ticket);
         match tokio::task::spawn_blocking(write).await? {
             // A full disk is no reason to exit, because the node itself does not need this file.

@@ -53,9 +53,10 @@ impl SelfCheck {
     }
 
     fn findings(&self) -> Vec<Finding> {
-        let (node, dir) =
-            (self.node_id.named(self.replica.name_of(self.node_id).as_deref()), self.data_dir.as_deref());
-        let (disk, now) = (self.replica.disk(), Instant::now());
+        let node = self.node_id.named(self.replica.name_of(self.node_id).as_deref());
+        let dir = self.data_dir.as_deref();
+        let disk = self.replica.disk();
+        let now = Instant::now();
         let is_full = matches!(disk.status(now).state, DiskState::Full | DiskState::Exhausted);
         let findings = [
             self.unix_socket.as_deref().and_then(|path| missing_socket(&node, path)),

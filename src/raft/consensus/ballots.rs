@@ -49,7 +49,8 @@ impl Ballots {
     }
 
     pub(super) fn note_saved(&mut self, vote: &Vote, took: Duration) {
-        let (next, save_ms) = (vote.leader_id(), std::mem::replace(&mut self.last_save, took).as_millis());
+        let next = vote.leader_id();
+        let save_ms = std::mem::replace(&mut self.last_save, took).as_millis();
         if let Some(lost) = self.candidacy.take().filter(|own| own.leader_id() != next) {
             tracing::info!(
                 "the election of this node in term {} failed, because node {} campaigned in term {} before a majority had agreed: {}. Saving the vote took {save_ms} ms",

@@ -59,8 +59,9 @@ pub(crate) struct CheckedNetwork<N> {
 
 impl<N> CheckedNetwork<N> {
     pub(crate) fn new(network: N, consensus: &ConsensusState, reader: StateReader) -> Self {
-        let (clock, notifier, elections) =
-            (consensus.quorum.clone(), consensus.commit_notifier.clone(), consensus.elections.clone());
+        let clock = consensus.quorum.clone();
+        let notifier = consensus.commit_notifier.clone();
+        let elections = consensus.elections.clone();
         Self {
             network,
             clock,
@@ -171,9 +172,12 @@ impl<C: NetStreamAppend<TypeConfig>> NetStreamAppend<TypeConfig> for CheckedClie
                 sent.lock().push_back(Sent::now(request));
             });
             let answers = self.client.stream_append(requests, option).await?;
-            let (target, clock, check) = (self.target, &self.clock, &mut self.check);
+            let target = self.target;
+            let clock = &self.clock;
+            let check = &mut self.check;
             let timed = answers.map(move |answer| {
-                let (reply, sent) = (answer?, unanswered.lock().pop_front());
+                let reply = answer?;
+                let sent = unanswered.lock().pop_front();
                 let sent = sent.ok_or_else(|| check.reject(BadReply::Mismatch))?;
                 check.append(&sent, &reply).map_err(|reply| check.reject(reply))?;
                 if !matches!(reply, Err(AppendError::HigherVote(_))) {

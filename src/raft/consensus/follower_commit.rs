@@ -91,11 +91,13 @@ pub fn announcement(
     state: &RaftState<TypeConfig>,
     flush: &FlushPoint<TypeConfig>,
 ) -> Option<(LogId, Vec<NodeId>)> {
-    let (flushed, memberships) = (own_entry(flush)?, &state.membership_state);
+    let flushed = own_entry(flush)?;
+    let memberships = &state.membership_state;
     if state.server_state != ServerState::Leader || *state.vote_ref() != flush.vote {
         return None;
     }
-    let (membership, leader) = (memberships.effective(), flushed.leader_id.node_id);
+    let membership = memberships.effective();
+    let leader = flushed.leader_id.node_id;
     let is_settled = membership.log_id() == memberships.committed().log_id();
     #[cfg(madsim)]
     let (membership, is_settled) = match planted::has(Bug::CommitByOldVoters) {
@@ -132,7 +134,9 @@ fn flushed_on_both(announced: LogId, flush: &FlushPoint<TypeConfig>) -> Option<L
 /// Commits the entries that the leader reports as flushed, as far as this follower has flushed them too. Returns when the
 /// channel closes or Raft stops.
 pub async fn follow(raft: RaftHandle, mut announcements: mpsc::Receiver<LogId>) {
-    let (mut flushes, mut announced, mut committed) = (raft.watch_log_progress(), None, None);
+    let mut flushes = raft.watch_log_progress();
+    let mut announced = None;
+    let mut committed = None;
     loop {
         let is_behind = announced > committed;
         tokio::select! {

@@ -98,7 +98,8 @@ impl Sequencer {
             reply.send(Err(ClusterError::ChangeInProgress)).ok();
             return;
         };
-        let (raft, change) = (self.raft.clone(), self.change.clone());
+        let raft = self.raft.clone();
+        let change = self.change.clone();
         tokio::spawn(async move {
             let turn = if is_requested { Some(change.lock().await) } else { None };
             let result = operation.apply(&raft).await;

@@ -68,18 +68,20 @@ pub fn keep_bounded(
     Box::pin(async move {
         let mut ticks = crate::ticks::every(Duration::from_millis(SNAPSHOT_CHECK_INTERVAL_MS));
         let mut bounds = LogBounds::new(every_bytes);
-        let (mut state_bytes, mut catching_up) = (0, CatchingUp::default());
+        let mut state_bytes = 0;
+        let mut catching_up = CatchingUp::default();
         loop {
             ticks.tick().await;
             let metrics = observe::metrics(&raft);
-            let (snapshot, behind) = (metrics.snapshot.map(|last| last.index()), catching_up.check(&metrics));
+            let snapshot = metrics.snapshot.map(|last| last.index());
+            let behind = catching_up.check(&metrics);
             let now = Applied { bytes: reader.applied_bytes(), index: reader.applied_index() };
             let before = std::mem::replace(&mut state_bytes, reader.last_file_bytes());
             if before > 2 * state_bytes.max(STATE_STEP_BYTES) {
                 bounds.shrunk_at = now.index;
             }
-            let (is_copy, copy_bytes) =
-                (keeps_snapshot_for_repair(&metrics.membership_config), reader.snapshot_bytes());
+            let is_copy = keeps_snapshot_for_repair(&metrics.membership_config);
+            let copy_bytes = reader.snapshot_bytes();
             bounds.lacks_copy = is_copy && copy_bytes.is_none() && snapshot.is_some();
             bounds.log_min_bytes = log_min_bytes(copy_bytes.filter(|_| is_copy), reader.spare_disk_bytes());
             bounds.every_entries = entries_between_snapshots(every_entries, state_bytes);

@@ -88,7 +88,8 @@ impl ConsensusState {
             return;
         }
         let leader = request.vote.leader_id();
-        let (mut heard, now) = (self.lock(), Instant::now());
+        let mut heard = self.lock();
+        let now = Instant::now();
         let is_same_leader = heard.leader == Some((leader.term, leader.node_id));
         if let Some(before) = heard.heard_at.replace(now).filter(|_| is_same_leader) {
             heard.gaps.note(now - before, now);
@@ -156,7 +157,8 @@ impl ConsensusState {
         view: LeaderView,
         applied_index: Option<u64>,
     ) {
-        let (mut heard, leader) = (self.lock(), vote.leader_id());
+        let mut heard = self.lock();
+        let leader = vote.leader_id();
         if heard.leader == Some((leader.term, leader.node_id)) {
             heard.carried_at = Some(Instant::now());
             drop(heard);
@@ -208,7 +210,8 @@ impl ConsensusState {
     /// Notifies `roles_changed` until Raft ends. openraft's server metrics also have the time of the leader's last message, so
     /// they would wake each forwarded request for every append.
     pub(super) fn follow_roles(self: Arc<Self>, raft: &RaftHandle) -> impl Future<Output = ()> + use<> {
-        let (mut metrics, mut last) = (raft.server_metrics(), None);
+        let mut metrics = raft.server_metrics();
+        let mut last = None;
         async move {
             while metrics.changed().await.is_ok() {
                 let mut now = metrics.borrow_watched().clone();

@@ -81,7 +81,8 @@ impl Guard {
                 })
             };
             let before = self.parts.storage.log.reached().vote?;
-            let (mut relations, mut shorter) = (Vec::new(), Vec::new());
+            let mut relations = Vec::new();
+            let mut shorter = Vec::new();
             for position in [&question.committed].into_iter().chain(&question.tail) {
                 relations.push(self.history.relation(position).await.ok()?);
                 if relations.last() == Some(&Relation::Lacks)
@@ -90,7 +91,8 @@ impl Guard {
                     shorter.push(self.history.position(last).await.ok()?);
                 }
             }
-            let (committed, vote) = (self.committed().await, self.parts.storage.log.reached().vote?);
+            let committed = self.committed().await;
+            let vote = self.parts.storage.log.reached().vote?;
             let reply = Reply { vote, leads: leads(&before), committed, relations, shorter };
             (vote.leader_id() == before.leader_id()).then_some(reply)
         })

@@ -47,7 +47,8 @@ impl Guard {
 
     /// Puts what an operator must know into this node's report, and logs what is new.
     pub fn publish(&self, report: &dyn Report, dir: &Path) {
-        let (own, has_list) = (self.own(), report.has_list());
+        let own = self.own();
+        let has_list = report.has_list();
         let findings = self.lock().findings(&own, Setting { dir, has_list });
         for Finding { message, action, .. } in report.show(findings) {
             tracing::error!("{message}; {action}");
@@ -55,7 +56,9 @@ impl Guard {
     }
 
     async fn keep_time(&self, report: &dyn Report, dir: &Path) {
-        let (began, mut stages, mut before) = (Instant::now(), self.stages.subscribe(), Stage::Asking);
+        let began = Instant::now();
+        let mut stages = self.stages.subscribe();
+        let mut before = Stage::Asking;
         loop {
             self.step(Event::Tick).await;
             let stage = stages.borrow_and_update().0;
@@ -83,7 +86,8 @@ impl Guard {
     /// openraft would wait for that duration and an election timeout.
     async fn campaign_if_overdue(&self, waited: Duration) {
         let own = self.own();
-        let (node_id, lease) = (own.introduction.node_id, self.parts.timings.election_timeout_max_ms);
+        let node_id = own.introduction.node_id;
+        let lease = self.parts.timings.election_timeout_max_ms;
         let is_alone = own.membership.voter_ids().eq([node_id]);
         let is_overdue = is_alone || waited >= Duration::from_millis(lease);
         let follows = move |state: &openraft::RaftState<aspen_store::types::TypeConfig>| {
@@ -123,7 +127,8 @@ impl Guard {
     /// Stores the proofs and the members' positions. If the disk fails, the node keeps running, but forgets them at a restart.
     async fn keep_stored(&self, wire: &dyn Wire) {
         let metadata = &self.parts.metadata;
-        let (mut saved, mut saved_at) = (metadata.processes(), Instant::now());
+        let mut saved = metadata.processes();
+        let mut saved_at = Instant::now();
         let boots =
             |all: &[(PublicKey, Process)]| Vec::from_iter(all.iter().map(|(key, it)| (*key, it.boot)));
         loop {
@@ -137,7 +142,8 @@ impl Guard {
             known.truncate(PEERS_MAX_COUNT);
             let is_old = saved_at.elapsed() >= Duration::from_millis(REACHED_SAVE_INTERVAL_MS);
             if known != saved && (is_old || boots(&known) != boots(&saved)) {
-                let (metadata, processes) = (metadata.clone(), known.clone());
+                let metadata = metadata.clone();
+                let processes = known.clone();
                 if let Ok(Err(error)) = runtime::blocking(move || metadata.save_processes(&processes)).await {
                     tracing::warn!("could not store the log positions of the other members: {error}");
                 }

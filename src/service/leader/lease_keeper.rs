@@ -98,7 +98,8 @@ impl LeaseKeeper {
         ids: &[i64],
         asker: Option<(NodeId, Vote)>,
     ) -> Attempt<ForwardReply> {
-        let (renewed_at, clock) = (Instant::now(), self.replica.reader.leases());
+        let renewed_at = Instant::now();
+        let clock = self.replica.reader.leases();
         let renew = |id: &i64| clock.renew(*id, renewed_at).map_or(0, |ttl| ttl.as_secs());
         // Renew at once, so that no lease expires while the batch waits below, for example to log another lease's renewal.
         ids.iter().for_each(|id| _ = renew(id));

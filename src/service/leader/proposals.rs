@@ -104,7 +104,8 @@ async fn run(
     notifier: Arc<CommitNotify>,
     unapplied_max_count: u64,
 ) {
-    let (mut batch, mut idle_since) = (Vec::new(), Instant::now());
+    let mut batch = Vec::new();
+    let mut idle_since = Instant::now();
     let mut memory = Vec::new();
     // The index of the last proposal, if Raft has logged all of them and nothing else.
     let mut proposed_index = 0;

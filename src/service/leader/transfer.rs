@@ -38,7 +38,8 @@ impl LeaderTransfer {
     /// [`ClusterError::UnknownNode`] or [`ClusterError::NotHandedOver`].
     pub fn transfer(&self, to: Option<NodeId>) -> BoxFuture<'_, Result<NodeId, ClusterError>> {
         Box::pin(async move {
-            let (own, metrics) = (self.replica.node_id(), observe::metrics(&self.replica.raft));
+            let own = self.replica.node_id();
+            let metrics = observe::metrics(&self.replica.raft);
             let to = match to {
                 Some(to) if to == own => return Ok(own),
                 Some(to) => {
@@ -145,7 +146,8 @@ impl LeaderTransfer {
     /// before it can be told to lead.
     pub(crate) async fn reachable_successor(&self, best: NodeId, unfit: BTreeSet<NodeId>) -> NodeId {
         let bound = Duration::from_millis(HANDOVER_GREETING_TIMEOUT_MS);
-        let (mut passed_over, mut next) = (unfit, Some(best));
+        let mut passed_over = unfit;
+        let mut next = Some(best);
         while let Some(to) = next {
             let greeted = tokio::time::timeout(bound, self.replica.peers.connect(to)).await;
             if greeted == Ok(true) {

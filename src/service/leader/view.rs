@@ -107,8 +107,10 @@ impl LeaderViews {
 /// only queues that work in Raft's task, and does not wait for the result.
 pub(crate) async fn renew(replica: &Replica) {
     let Some((vote, confirmed_at)) = confirmation(replica) else { return };
-    let (taken_at, members) = (Instant::now(), observe::with_metrics(&replica.raft, members));
-    let (consensus, applied_index) = (replica.consensus.clone(), replica.reader.applied_index());
+    let taken_at = Instant::now();
+    let members = observe::with_metrics(&replica.raft, members);
+    let consensus = replica.consensus.clone();
+    let applied_index = replica.reader.applied_index();
     let queued = replica.raft.external_request(move |state| {
         if let Some(visible_index) = visible_index(state, &consensus, vote) {
             consensus.confirmed(visible_index, confirmed_at, applied_index);

@@ -53,7 +53,8 @@ pub fn keep_bounded(state: Arc<ReplicatedState>, keep_revisions: u64) -> BoxFutu
 /// Runs until it is dropped.
 pub fn keep_recent(state: Arc<ReplicatedState>, min_age: Duration) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let (mut checks, mut retention) = (Checks::new(&state), Retention::new(min_age));
+        let mut checks = Checks::new(&state);
+        let mut retention = Retention::new(min_age);
         let mut has_warned = false;
         loop {
             let extent = checks.next().await;

@@ -43,7 +43,8 @@ pub async fn application(
         true if unheard >= NO_LEADER_AFTER => Cause::NoLeader,
         true => return None,
     };
-    let (public_key, own) = (metadata.public_key(), metadata.incarnation());
+    let public_key = metadata.public_key();
+    let own = metadata.incarnation();
     let incarnation = if cause == Cause::Empty && !is_refused { own } else { fresh };
     let committed =
         observe::with_metrics(&replica.raft, |metrics| metrics.local_committed.max(metrics.last_applied));

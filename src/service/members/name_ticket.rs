@@ -91,7 +91,8 @@ impl NameTickets {
     pub async fn record(&self, settings: &Settings, leads: Keys) -> Result<(), NameRefusal> {
         let members = self.cluster.status().members.into_iter().filter_map(|it| it.public_key);
         let members: Vec<PublicKey> = members.chain([settings.key]).collect();
-        let (metadata, listed) = (self.metadata.clone(), settings.names.clone());
+        let metadata = self.metadata.clone();
+        let listed = settings.names.clone();
         let change = move || {
             metadata.change_roster(|roster| names::assign(&mut roster.keys, &listed, &members, &leads))
         };

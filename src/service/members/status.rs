@@ -46,7 +46,8 @@ pub(super) fn status(
             }
         };
     }
-    let (findings, stage) = (replica.findings.all(), replica.consensus.gate.stage());
+    let findings = replica.findings.all();
+    let stage = replica.consensus.gate.stage();
     if stage.is_excluded() && matches!(state, NodeState::Serving | NodeState::Recovering) {
         state = NodeState::NoLeader;
     }

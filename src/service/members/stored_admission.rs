@@ -62,7 +62,8 @@ pub fn store<S: Serialize>(
     dir: &Path,
     admission: &Admission<S>,
 ) -> Result<(), AdmissionError> {
-    let (path, bytes) = (dir.join(FILE), serde_json::to_vec(admission).expect("an admission is JSON"));
+    let path = dir.join(FILE);
+    let bytes = serde_json::to_vec(admission).expect("an admission is JSON");
     disk::replace_file(disk, &path, &bytes).map_err(at(&path))
 }
 

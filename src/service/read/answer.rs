@@ -101,11 +101,13 @@ impl Answer {
     ) -> Option<Self> {
         let via_leader::FirstStep { revision, begun, cursor } = found;
         let mut response = begun.response.response?;
-        let (count, mut missing) = (query::operations(&mut response).len(), Vec::new());
+        let count = query::operations(&mut response).len();
+        let mut missing = Vec::new();
         for (operation, progress) in begun.remaining.into_iter().flat_map(|(_, listings)| listings) {
             let cursor = cursor.clone().filter(|_| (operation as usize) < count)?;
             let at = Position { cursor: cursor.id, operation, steps: 0 };
-            let (origin, listing) = (Origin::Leader(cursor, at), Some(Box::new(Listing::mirror(progress))));
+            let origin = Origin::Leader(cursor, at);
+            let listing = Some(Box::new(Listing::mirror(progress)));
             missing
                 .push((operation as usize, Keys { steps: steps.clone(), origin, listing, workspace: None }));
         }
@@ -136,7 +138,8 @@ impl Answer {
 
     async fn read_missing(mut self) -> Result<Self, KvError> {
         let Some((_, first)) = self.missing.first() else { return Ok(self) };
-        let (steps, mut bytes) = (first.steps.clone(), 0);
+        let steps = first.steps.clone();
+        let mut bytes = 0;
         let max_bytes = WHOLE_MAX_BYTES.min(steps.replies.whole_max_bytes);
         for (_, keys) in &self.missing {
             bytes += keys.clone().memory_bytes(max_bytes - bytes).await?;
@@ -300,7 +303,8 @@ impl Keys {
         let max_bytes = self.chunk_bytes();
         let chunk = match &self.origin {
             Origin::Here(view) => {
-                let (view, replica) = (view.clone(), self.steps.replica.clone());
+                let view = view.clone();
+                let replica = self.steps.replica.clone();
                 self.step_here(|listing| replica.reader.step_encoded(view, listing, max_bytes, field)).await?
             }
             Origin::Leader(..) => self.step(max_bytes, move |kvs| encode(field, &kvs)).await?,

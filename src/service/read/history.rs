@@ -38,7 +38,8 @@ impl RevisionHistory {
     /// # Errors
     /// On a node that has just started, the errors of a linearizable read.
     pub async fn now_ms(&self) -> Result<u64, KvError> {
-        let (replica, began) = (&self.state.replica, Instant::now());
+        let replica = &self.state.replica;
+        let began = Instant::now();
         if replica.reports.is_time_known() {
             return Ok(replica.reader.clock().now_ms());
         }
@@ -52,7 +53,9 @@ impl RevisionHistory {
     /// # Errors
     /// [`KvError::ClusterVersion`] below version 4, and the errors of a linearizable read.
     pub async fn revision_at(&self, at_ms: u64) -> Result<Result<RevisionAtForm, NoRevision>, KvError> {
-        let (replica, now_ms, time_ms) = (&self.state.replica, self.now_ms().await?, whole_second_ms(at_ms));
+        let replica = &self.state.replica;
+        let now_ms = self.now_ms().await?;
+        let time_ms = whole_second_ms(at_ms);
         self.state.catch_up().await?;
         upgrade::await_first_version(replica).await;
         if replica.cluster_version()? < ClusterVersion::FOURTH {

@@ -231,7 +231,8 @@ pub(crate) async fn first_of<T>(
 impl Cursor {
     /// Requests the next chunk of keys, or their size, from the node that holds the cursor, even if that node no longer leads.
     pub(crate) async fn step(&self, request: LeaderRead) -> Result<Step, KvError> {
-        let (reads, began) = (&self.reads, Instant::now());
+        let reads = &self.reads;
+        let began = Instant::now();
         // This wait needs no timeout, because each step that holds a permit has one.
         let _turn = reads.steps.acquire().await.expect("the semaphore is never closed");
         match reads.ask(self.leader, request, STEP_TIMEOUT_MS).await {

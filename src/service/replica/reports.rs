@@ -218,7 +218,8 @@ impl Reports {
     /// Adds rows for new members, and drops those of nodes that left `DEPARTED_KEPT` ago. Returns the calls whose numbers
     /// `call_of` gives for the members' rows, and wakes the polling task if a call is due.
     fn demand(&self, call_of: impl Fn(&mut Row) -> Option<u64>) -> Vec<Call> {
-        let (members, mut calls) = ((self.members)(), Vec::new());
+        let members = (self.members)();
+        let mut calls = Vec::new();
         self.rows.send_modify(|rows| {
             rows.retain(|node_id, row| {
                 members.contains(node_id)

@@ -66,8 +66,10 @@ impl DistantWrites {
         metrics::counter!(ANSWERED_TOTAL).increment(0);
         let (announcements, heard) = mpsc::channel(ANNOUNCEMENTS_MAX_COUNT);
         tokio::spawn(follower_commit::follow(replica.raft.clone(), heard));
-        let ((wake_announcer, woken), held) = (mpsc::channel(1), Arc::<AtomicUsize>::default());
-        let (raft, consensus) = (replica.raft.clone(), replica.consensus.clone());
+        let (wake_announcer, woken) = mpsc::channel(1);
+        let held = Arc::<AtomicUsize>::default();
+        let raft = replica.raft.clone();
+        let consensus = replica.consensus.clone();
         tokio::spawn(announce(raft, consensus, forwarder, held.clone(), woken));
         Self { replica, round_trips: Mutex::default(), announcements, held, wake_announcer }
     }
@@ -133,7 +135,8 @@ async fn announce(
             }
             consensus.announced.record(flushed);
             for voter in voters {
-                let (forwarder, request) = (forwarder.clone(), ForwardRequest::LeaderFlushed(flushed));
+                let forwarder = forwarder.clone();
+                let request = ForwardRequest::LeaderFlushed(flushed);
                 tokio::spawn(
                     async move { forwarder.forward(voter, request, ANNOUNCEMENT_TIMEOUT_MS).await.ok() },
                 );

@@ -124,7 +124,8 @@ impl ReplicatedState {
         }
         let replica = &self.replica;
         loop {
-            let (term, index) = (replica.term(), self.confirmed_index(until).await?);
+            let term = replica.term();
+            let index = self.confirmed_index(until).await?;
             // The index may be that of an entry which the leader has flushed but not committed, and which can be lost with that
             // leader. So a new term needs a new read index.
             let applied = async {
@@ -172,7 +173,8 @@ impl ReplicatedState {
         let applied = self.replica.reader.applied_index();
         let confirmed = tokio::time::timeout(left(until), self.read_index.ask(())).await;
         let confirmed = confirmed.unwrap_or_else(|_| {
-            let (waited_ms, reason) = (limits::REQUEST_TIMEOUT_MS, "no quorum confirmed a leader".to_owned());
+            let waited_ms = limits::REQUEST_TIMEOUT_MS;
+            let reason = "no quorum confirmed a leader".to_owned();
             Err(self.replica.with_own_cause(KvError::NoQuorum { waited_ms, reason }))
         });
         confirmed.map_err(|error| self.replica.read_error(error, applied))

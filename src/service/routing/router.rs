@@ -162,7 +162,8 @@ impl Router {
     async fn poll_leader(&self, pace: &mut PollPace, interval: Duration) {
         let Replica { consensus, reader, .. } = &*self.replica;
         let Route::Remote(leader) = self.replica.route() else { return };
-        let (applied_index, stale_read_count) = (reader.applied_index(), self.views.stale_read_count());
+        let applied_index = reader.applied_index();
+        let stale_read_count = self.views.stale_read_count();
         if !pace.is_due(
             Activity { leader, applied_index, stale_read_count },
             consensus.last_carried(),
@@ -170,7 +171,8 @@ impl Router {
         ) {
             return;
         }
-        let (asked_at, repeatable) = (Instant::now(), true);
+        let asked_at = Instant::now();
+        let repeatable = true;
         let bound_ms = self.replica.timings.election_timeout_max_ms;
         let answer = self.ask(leader, &ForwardRequest::LeaderView, repeatable, bound_ms).await;
         if let Attempt::Done(Ok(ForwardReply::LeaderView(view))) = answer {

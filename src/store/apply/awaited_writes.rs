@@ -23,7 +23,8 @@ pub struct AwaitedWrites(Mutex<HashMap<u64, oneshot::Sender<Written>>>);
 impl AwaitedWrites {
     /// Registers a write under a random nonce. Dropping the result unregisters it.
     pub fn register(&self) -> AwaitedWrite<'_> {
-        let (nonce, (sender, written)) = (rand::random_range(1..=u64::MAX), oneshot::channel());
+        let nonce = rand::random_range(1..=u64::MAX);
+        let (sender, written) = oneshot::channel();
         self.lock().insert(nonce, sender);
         AwaitedWrite { all: self, nonce, written }
     }

@@ -180,7 +180,8 @@ impl Batch {
         {
             self.operations += txn.operation_count();
         }
-        let (log_id, is_awaited) = (fingerprint.log_id, responder.is_some());
+        let log_id = fingerprint.log_id;
+        let is_awaited = responder.is_some();
         self.entries.push(BatchEntry { log_id, payload, fingerprint, is_awaited });
         self.responders.push_back(responder.map(Responder::Raft));
     }

@@ -81,7 +81,8 @@ impl Applier<'_> {
         let purged = head::load_purged(self.tables)?.map(ChangeId::to_key);
         let from = purged.as_ref().map_or(Bound::Unbounded, |purged| Bound::Excluded(&purged[..]));
         let last = ChangeId { revision: self.head.revisions.compacted, sub: u32::MAX }.to_key();
-        let (mut changes, mut bytes) = (Vec::new(), 0);
+        let mut changes = Vec::new();
+        let mut bytes = 0;
         if purged.is_some_and(|purged| purged >= last) {
             return Ok((changes, false));
         }

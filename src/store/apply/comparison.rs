@@ -20,7 +20,8 @@ pub(crate) fn choose_branches(
     txn: &TxnRequest,
     is_wanted: &dyn Fn() -> bool,
 ) -> Result<Vec<bool>, Failure> {
-    let (mut budget, mut choices) = (Budget::SECOND_VERSION, Vec::new());
+    let mut budget = Budget::SECOND_VERSION;
+    let mut choices = Vec::new();
     choose(tables, txn, &mut budget, &mut choices, is_wanted)?;
     Ok(choices)
 }
@@ -57,7 +58,8 @@ fn holds(
     budget: &mut Budget,
     is_wanted: &dyn Fn() -> bool,
 ) -> Result<bool, Failure> {
-    let (mut is_any_there, mut holds) = (false, true);
+    let mut is_any_there = false;
+    let mut holds = true;
     read::visit_live(tables, &compare.range(), |key, live| {
         if !is_wanted() {
             return Err(KvError::Storage { reason: "the request was cancelled".to_owned() }.into());

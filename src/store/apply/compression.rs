@@ -33,7 +33,8 @@ pub struct Values {
 impl Values {
     /// Returns `None` if all values are too short to be compressed. The request is left unchanged.
     pub fn of(request: &mut Request) -> Option<Self> {
-        let (mut count, mut longest) = (0, 0);
+        let mut count = 0;
+        let mut longest = 0;
         visit(request, &mut |field| (count, longest) = (count + 1, field.len().max(longest)));
         if longest < COMPRESSED_MIN_BYTES {
             return None;

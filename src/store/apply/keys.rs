@@ -69,7 +69,8 @@ impl Applier<'_> {
     /// Applies a put, a delete or a transaction. All its changes get one revision, or are undone if it is refused.
     pub(super) fn write(&mut self, request: &Request) -> Result<reply::Outcome, Failure> {
         let mut context = WriteContext::new(self.head.revisions.current, request);
-        let (savepoint, keys) = (self.tables.savepoint(), self.head.keys);
+        let savepoint = self.tables.savepoint();
+        let keys = self.head.keys;
         let done = match request.op() {
             Op::Put(put) => self.put(put, &mut context).map(reply::Outcome::Put),
             Op::DeleteRange(delete) => self.delete(delete, &mut context).map(reply::Outcome::DeleteRange),
@@ -127,7 +128,8 @@ impl Applier<'_> {
         let Some(allowance) = &mut context.inline else {
             return whole_range::read(&source, range, &mut context.budget);
         };
-        let (mut listing, mut kvs) = (Listing::new(range.clone(), source.point_of(range)?), Vec::new());
+        let mut listing = Listing::new(range.clone(), source.point_of(range)?);
+        let mut kvs = Vec::new();
         listing.step(&source, allowance, &mut kvs)?;
         Ok(if listing.is_done() {
             RangeResponse { header: None, kvs, more: listing.more(), count: listing.count() }
@@ -143,7 +145,8 @@ impl Applier<'_> {
         put: &PutRequest,
         context: &mut WriteContext,
     ) -> Result<PutResponse, Failure> {
-        let (key, change) = (&*put.key, context.next);
+        let key = &*put.key;
+        let change = context.next;
         let before = read::live(self.tables, key)?;
         if before.is_none() && (put.ignore_value || put.ignore_lease) {
             return Err(KvError::KeyNotFound { key: String::from_utf8_lossy(key).into_owned() }.into());

@@ -76,7 +76,8 @@ struct LeaseTimer {
 
 impl LeaseTimer {
     fn new(ttl_s: u64, is_ending: bool, logged_until: u64) -> Self {
-        let (ttl, renewed_at) = (Duration::from_secs(ttl_s), Instant::now());
+        let ttl = Duration::from_secs(ttl_s);
+        let renewed_at = Instant::now();
         Self { ttl, renewed_at, is_idle: false, logged_until, has_expired: false, is_ending }
     }
 
@@ -138,7 +139,8 @@ impl LeaseClock {
 
     /// Replaces all leases with those in `tables`.
     pub(crate) fn replace(&self, tables: &Tables) -> Result<(), StateError> {
-        let (mut leases, index) = (BTreeMap::<i64, LeaseTimer>::new(), applied_index(tables)?);
+        let mut leases = BTreeMap::<i64, LeaseTimer>::new();
+        let index = applied_index(tables)?;
         #[cfg(madsim)]
         leases.extend(self.lock().iter().filter(|_| planted::has(Bug::LeaseOutlivesSnapshot)));
         for row in tables.all_rows(Table::Leases)? {
@@ -187,7 +189,8 @@ impl LeaseClock {
 
     /// Reports the leases without a renewal in this term. This member must have applied at least `applied_index`.
     pub fn idle(&self, applied_index: u64) -> IdleLeases {
-        let (leases, now) = (self.lock(), Instant::now());
+        let leases = self.lock();
+        let now = Instant::now();
         let idle = leases.iter().filter(|(_, timer)| timer.is_idle).take(IDLE_LEASES_MAX_COUNT);
         let since =
             |timer: &LeaseTimer| u64::try_from(now.duration_since(timer.renewed_at).as_millis()).unwrap_or(0);
@@ -200,7 +203,8 @@ impl LeaseClock {
         if planted::has(Bug::IdleTimesNotLearned) {
             return;
         }
-        let (mut leases, now) = (self.lock(), Instant::now());
+        let mut leases = self.lock();
+        let now = Instant::now();
         for (id, idle_ms) in &idle.idle_ms {
             if let Some(timer) = leases.get_mut(id).filter(|timer| timer.logged_until <= idle.applied_index)
                 && let Some(renewed_at) = now.checked_sub(Duration::from_millis(*idle_ms))

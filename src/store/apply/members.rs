@@ -189,7 +189,8 @@ impl Applier<'_> {
         if nodes.len() >= max {
             return Err(refused(JoinRefusal::TooManyNodes { max }));
         }
-        let (highest, members) = (self.highest_id()?, self.members()?);
+        let highest = self.highest_id()?;
+        let members = self.members()?;
         let is_free = |id: &NodeId| {
             !members.contains_key(id)
                 && nodes.iter().all(|(other, it)| other != id || it.public_key == public_key)

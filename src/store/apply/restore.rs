@@ -128,7 +128,8 @@ impl Applier<'_> {
             .map(|packed| expand_rows(packed, limits::ENTRY_MAX_BYTES))
             .transpose()
             .map_err(malformed)?;
-        let (rows, limits) = (expanded.as_ref().unwrap_or(rows), RowLimits::of(request));
+        let rows = expanded.as_ref().unwrap_or(rows);
+        let limits = RowLimits::of(request);
         if crc32c::crc32c(rows) != checksum {
             return Ok(Err(bad(format!("chunk {number} fails its checksum"))));
         }

@@ -40,7 +40,8 @@ pub(super) fn read(
         Ok(refusal.is_none())
     })?;
     if pause == Pause::OutOfRows {
-        let (requested, max_rows) = (request.revision.into(), limits::READ_ROWS_MAX_COUNT);
+        let requested = request.revision.into();
+        let max_rows = limits::READ_ROWS_MAX_COUNT;
         return Err(KvError::HistoryTooLong { requested, max_rows }.into());
     }
     if is_old {

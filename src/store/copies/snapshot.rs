@@ -122,7 +122,8 @@ impl SnapshotData {
     /// # Errors
     /// [`SnapshotError`], if the snapshot is corrupt, unreadable, or not the announced one.
     pub async fn verify(&self, announced: &SnapshotMeta) -> Result<(), SnapshotError> {
-        let (reader, announced) = (BufReader::new(self.reader()), announced.clone());
+        let reader = BufReader::new(self.reader());
+        let announced = announced.clone();
         let verified = runtime::blocking(move || {
             let found = format::read(reader, |_, _, _| Ok(()))?;
             format::ensure_same(found, &announced)
@@ -235,7 +236,8 @@ impl SnapshotInbox {
     /// # Errors
     /// If the file cannot be created or opened.
     pub async fn resume(&self, meta: SnapshotMeta, len: u64, checksum: Option<u32>) -> io::Result<Resumed> {
-        let (dir, turn) = (self.0.clone(), self.0.turn().await);
+        let dir = self.0.clone();
+        let turn = self.0.turn().await;
         runtime::blocking(move || {
             let is_same = |(own, data): &(SnapshotMeta, SnapshotData)| {
                 *own == meta
@@ -298,7 +300,8 @@ impl IncomingSnapshot {
     /// # Errors
     /// If the write fails. The partial file is then discarded.
     pub async fn write(&mut self, chunk: Bytes) -> io::Result<()> {
-        let (file, offset) = (self.file.file.clone(), self.len);
+        let file = self.file.file.clone();
+        let offset = self.len;
         self.len += chunk.len() as u64;
         let ends_step = self.len - self.step_began_at >= RECEIVE_STEP_BYTES;
         if ends_step {

@@ -114,7 +114,8 @@ impl LogLineage {
     /// # Errors
     /// Those of [`Self::position`].
     pub async fn relation(&self, other: &Position) -> io::Result<Relation> {
-        let (truncations, index) = (self.log.truncations(), other.log_id.index);
+        let truncations = self.log.truncations();
+        let index = other.log_id.index;
         let applied = self.state.lineage().await?;
         let slot = match applied.last {
             Some(last) if last.index == index => Slot::Entry(last),
@@ -141,7 +142,8 @@ impl LogLineage {
     /// # Errors
     /// Those of [`Self::position`].
     pub async fn tail(&self, committed: LogId) -> io::Result<Vec<Position>> {
-        let (mut tail, mut last) = (Vec::new(), self.log.last());
+        let mut tail = Vec::new();
+        let mut last = self.log.last();
         while let Some(log_id) = last.filter(|last| last.index > committed.index)
             && tail.len() < TAIL_LEADERS_MAX_COUNT
         {
@@ -181,7 +183,8 @@ impl LogLineage {
         let Some(anchor) = applied.anchor_at(index) else { return Ok(None) };
         // The hash is computed in its own task, so that it is cached for the next call even if this caller
         // gives up.
-        let (history, newest) = (self.clone(), (last.index, lineage.hash));
+        let history = self.clone();
+        let newest = (last.index, lineage.hash);
         let hash = tokio::spawn(async move { history.applied_hash(index, newest).await });
         Ok(Some((hash.await.map_err(|error| io::Error::other(error.to_string()))??, anchor)))
     }

@@ -49,7 +49,8 @@ pub(crate) fn visit_keys_of_lease(
     max_bytes: usize,
     mut visit: impl FnMut(&[u8]) -> Result<(), StateError>,
 ) -> Result<bool, StateError> {
-    let (from, mut bytes) = (lease_key(id), 0);
+    let from = lease_key(id);
+    let mut bytes = 0;
     for (count, row) in
         tables.rows(Table::LeaseKeys, (Bound::Included(&from[..]), Bound::Unbounded))?.enumerate()
     {
@@ -68,7 +69,8 @@ pub(crate) fn visit_keys_of_lease(
 pub(crate) fn sample_lease(tables: &Tables, id: u64, ranges: &[KeyRange]) -> Result<Vec<Bytes>, StateError> {
     let spans = ranges.iter().map(auth::span);
     let borders: BTreeSet<Bytes> = spans.flat_map(|(start, end)| end.into_iter().chain([start])).collect();
-    let (prefix, mut keys) = (lease_key(id), Vec::new());
+    let prefix = lease_key(id);
+    let mut keys = Vec::new();
     let mut from = prefix.to_vec();
     while let Some(row) =
         tables.rows(Table::LeaseKeys, (Bound::Included(&from[..]), Bound::Unbounded))?.next()

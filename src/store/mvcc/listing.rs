@@ -421,8 +421,8 @@ pub(crate) fn read(
         Err(refused) => return Ok(Err(refused)),
     };
     listing.grant_sort_memory(usize::MAX);
-    let (mut allowance, mut kvs) =
-        (Allowance { bytes: limits::RANGE_MAX_BYTES, rows: usize::MAX }, Vec::new());
+    let mut allowance = Allowance { bytes: limits::RANGE_MAX_BYTES, rows: usize::MAX };
+    let mut kvs = Vec::new();
     while !listing.is_done() {
         listing.step(&source, &mut allowance, &mut kvs)?;
         match listing.needs_bytes() {

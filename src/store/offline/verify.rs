@@ -328,7 +328,8 @@ impl Verification {
     /// Checks that the state matches the log, and that the log continues it.
     fn state_against_log(&mut self, dir: &Path) {
         let (Some(state), Some(log)) = (&self.state, &self.log) else { return };
-        let (applied, facts) = (state.applied, &log.facts);
+        let applied = state.applied;
+        let facts = &log.facts;
         let snapshot = self.snapshots.iter().filter_map(|snapshot| snapshot.meta.last_log_id).max();
         let covered = facts.last.max(snapshot);
         let is_foreign = self.is_foreign(state, log);

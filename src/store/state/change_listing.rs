@@ -98,7 +98,8 @@ fn page(tables: &Tables, query: &HistoryQuery) -> Result<Result<HistoryPage, KvE
         return Ok(Err(KvError::Compacted { requested, compacted }));
     }
     let mut page = HistoryPage { revision: current, compacted, changes: Vec::new(), next: None, bytes: 0 };
-    let (first, mut visited_bytes) = (ChangeId { revision, sub }.to_key(), 0);
+    let first = ChangeId { revision, sub }.to_key();
+    let mut visited_bytes = 0;
     for (visited, row) in
         tables.rows(Table::Changes, (Bound::Included(&first[..]), Bound::Unbounded))?.enumerate()
     {

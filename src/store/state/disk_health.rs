@@ -83,7 +83,8 @@ impl DiskHealth {
     /// Writes a checkpoint and measures the free space, which replaces the estimate for changes in memory. A
     /// failure is only logged here, because the store raises its own alarm.
     async fn checkpoint(&self, saving: OwnedMutexGuard<()>) {
-        let (state, space) = (self.state.clone(), self.space.clone());
+        let state = self.state.clone();
+        let space = self.space.clone();
         let saved = runtime::blocking(move || {
             let _saving = saving;
             // Writes that finish during a checkpoint do not count as covered by it, so a second checkpoint

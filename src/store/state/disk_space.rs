@@ -216,7 +216,8 @@ impl Space {
     pub async fn refresh(self: &Arc<Self>) {
         let Some(watched) = &self.0 else { return };
         let measure = async {
-            let (turn, space) = (watched.refreshing.clone().lock_owned().await, Arc::clone(self));
+            let turn = watched.refreshing.clone().lock_owned().await;
+            let space = Arc::clone(self);
             let measure = move || {
                 let _turn = turn;
                 space.measure();
@@ -353,7 +354,8 @@ impl Watched {
     fn measure(&self) {
         let mut probe_failed = self.probe_failed.lock().expect("no code panics while it holds this lock");
         // The counters are read before the free space, so that no estimate is dropped for a change that the measurement has missed.
-        let (checkpoints, before) = (self.watermarks.checkpoints(), self.lock().unsaved[0]);
+        let checkpoints = self.watermarks.checkpoints();
+        let before = self.lock().unsaved[0];
         let asked = (self.probe)();
         let mut state = self.lock();
         let had_failed = std::mem::replace(&mut *probe_failed, asked.is_err());

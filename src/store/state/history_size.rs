@@ -117,7 +117,8 @@ fn measure(
 /// Whether more than `count` changes wait for the purge, and the first `count` fit into [`PURGE_TOGETHER_MAX_BYTES`].
 fn has_small_unpurged(tables: &Tables, count: usize) -> Result<bool, StateError> {
     let compacted = Head::load(tables)?.revisions.compacted;
-    let (purged, end) = (head::load_purged(tables)?, HistoryCursor::after(compacted).0);
+    let purged = head::load_purged(tables)?;
+    let end = HistoryCursor::after(compacted).0;
     // A finished purge stops in front of the compacted revision, whose deletions stay until the next compaction.
     let finished = HistoryCursor::after(Revision(compacted.0.saturating_sub(1))).0;
     if purged.is_some_and(|purged| purged == finished || purged >= end) {

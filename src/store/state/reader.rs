@@ -427,7 +427,8 @@ impl StateReader {
     /// # Errors
     /// If the state cannot be read, or the temporary file cannot be created.
     pub async fn backup(&self, plan: BackupPlan) -> io::Result<GrowingBackup> {
-        let (state, space) = (self.state.clone(), self.space.clone());
+        let state = self.state.clone();
+        let space = self.space.clone();
         let (write, pieces) = runtime::blocking(move || state.begin_backup(space, plan)).await??;
         // The task is not awaited, because its result reaches the reader through the stream.
         tokio::spawn(runtime::blocking(write));
@@ -455,7 +456,8 @@ impl StateReader {
     /// # Errors
     /// Those of [`Self::backup`].
     pub async fn export(&self, export: Export) -> io::Result<GrowingBackup> {
-        let (state, space) = (self.state.clone(), self.space.clone());
+        let state = self.state.clone();
+        let space = self.space.clone();
         let (write, pieces) = runtime::blocking(move || state.begin_export(space, export)).await??;
         tokio::spawn(runtime::blocking(write));
         Ok(pieces)

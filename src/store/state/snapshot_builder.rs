@@ -99,7 +99,8 @@ pub(super) async fn write_if_missing(state: &Arc<OpenStore>, space: &Arc<Space>)
 /// # Errors
 /// If a snapshot would not fit onto the disk.
 pub(super) async fn form_for_purge(state: &Arc<OpenStore>, space: &Arc<Space>) -> io::Result<SnapshotKind> {
-    let (state, space) = (state.clone(), space.clone());
+    let state = state.clone();
+    let space = space.clone();
     runtime::blocking(move || {
         fits_on_disk(&state, &space)?;
         Ok(if keeps_snapshot_for_repair(&state.position()?.1) {
@@ -131,7 +132,8 @@ async fn on_saved_log<T: Send + 'static>(
 
 /// Whether a snapshot fits onto the disk.
 pub(super) async fn fits(state: &Arc<OpenStore>, space: &Arc<Space>) -> io::Result<()> {
-    let (state, space) = (state.clone(), space.clone());
+    let state = state.clone();
+    let space = space.clone();
     runtime::blocking(move || fits_on_disk(&state, &space)).await?
 }
 

@@ -313,7 +313,8 @@ impl Registry {
     /// Sends each watcher the span that it must read of a revision that is too large for memory. Returns the inboxes whose streams must be
     /// woken.
     fn deliver_large(&mut self, revision: Revision, spans: &Spans, retained: &View) -> Vec<Arc<Inbox>> {
-        let (mut filled, mut behind) = (Vec::new(), Vec::new());
+        let mut filled = Vec::new();
+        let mut behind = Vec::new();
         for (number, watcher) in self.watchers.iter().filter(|(_, watcher)| watcher.from <= revision) {
             let Some(span) = spans.of(&watcher.watched) else { continue };
             let large = LargeRevision { watched: watcher.watched.clone(), span, retained: retained.clone() };
@@ -328,7 +329,8 @@ impl Registry {
 
     /// Unregisters all watchers, which then read the history and notice any compaction. Returns the inboxes whose streams must be woken.
     fn unregister_all(&mut self) -> Vec<Arc<Inbox>> {
-        let (next, mut filled) = (self.seen.next(), Vec::new());
+        let next = self.seen.next();
+        let mut filled = Vec::new();
         for watcher in self.watchers.values() {
             watcher.receive(Delivery::Behind { from: watcher.from.max(next) }, &mut filled);
         }

@@ -85,7 +85,8 @@ impl LogCatalog {
         }
         let from = as_len(range.start - self.first());
         let to = as_len(range.end - self.first());
-        let (mut bytes, mut runs) = (0, Vec::<Run>::new());
+        let mut bytes = 0;
+        let mut runs = Vec::<Run>::new();
         for (n, entry) in self.entries.range(from..to).enumerate() {
             bytes += as_len(entry.location.bytes.into());
             if n > 0 && bytes > max_bytes {

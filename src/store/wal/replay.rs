@@ -62,7 +62,9 @@ pub(super) fn replay(
     dir: &Path,
     files: Vec<Result<Segment, StorageFault>>,
 ) -> Result<Replayed, Vec<StorageFault>> {
-    let (mut segments, mut left_over, mut invalid_files) = (BTreeMap::new(), Vec::new(), Vec::new());
+    let mut segments = BTreeMap::new();
+    let mut left_over = Vec::new();
+    let mut invalid_files = Vec::new();
     for file in files {
         match file {
             Ok(unused) if unused.number == Header::UNUSED => left_over.push(Arc::new(unused)),

@@ -123,7 +123,8 @@ impl Writer {
         let bytes: usize = batch.iter().map(|queued| queued.bytes).sum();
         assert!(batch.len() == 1 || bytes <= BATCH_MAX_BYTES, "only a single change exceeds a write's limit");
         let start = self.shared.lock().catalog.start;
-        let (durability, mut locations) = (durability(batch), Vec::new());
+        let durability = durability(batch);
+        let mut locations = Vec::new();
         let watermarks = Arc::clone(&self.shared.watermarks);
         watermarks.syncs().time(SyncedFile::Log, || {
             self.files.write(&start, committed, durability, &mut |write| {

@@ -76,7 +76,8 @@ impl AddressBook {
     /// # Errors
     /// [`DeclareError`] if the ticket contradicts what is known.
     pub fn declare(&self, peer: Peer) -> Result<(), DeclareError> {
-        let (mut state, node_id) = (self.lock(), peer.node_id);
+        let mut state = self.lock();
+        let node_id = peer.node_id;
         state.known.declare(peer)?;
         state.heard.remove(&node_id);
         state.unverified.remove(&node_id);

@@ -79,12 +79,11 @@ impl Cause {
     }
 
     fn path(addr: SocketAddr, obstacle: Obstacle) -> Self {
-        let (version, needed) = (version(addr.ip()), path::needed_mtu(addr));
+        let version = version(addr.ip());
+        let needed = path::needed_mtu(addr);
         let has_version = interfaces::current().iter().any(|own| own.net.addr().is_ipv4() == addr.is_ipv4());
-        let (raise, share) = (
-            "raise the MTU, or use a relay",
-            "give both machines the same IP version, or a relay that has both",
-        );
+        let raise = "raise the MTU, or use a relay";
+        let share = "give both machines the same IP version, or a relay that has both";
         let (observation, action) = match obstacle {
             Obstacle::Mtu(mtu) => {
                 (format!("the path to {addr} has an MTU of {mtu} bytes, and QUIC needs {needed}"), raise)

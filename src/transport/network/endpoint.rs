@@ -138,7 +138,9 @@ impl NodeEndpoint {
             crypto_provider::choose_provider();
             let reach = settings.reach;
             let outbound = reach.relay.outbound().await.map_err(BindError::Relays)?;
-            let (mut for_iroh, mut relays, mut following_relays) = (reach.clone(), None, None);
+            let mut for_iroh = reach.clone();
+            let mut relays = None;
+            let mut following_relays = None;
             if let Relay::Url(own) = &reach.relay
                 && RelayMux::is_for(own)
             {
@@ -151,10 +153,12 @@ impl NodeEndpoint {
                 (relays, following_relays) = (Some(mux), Some(AbortOnDropHandle::new(following)));
             }
             let lookup = MemoryLookup::new();
-            let (networks, connections) = (settings.networks, Connections::default());
+            let networks = settings.networks;
+            let connections = Connections::default();
             let allowed_keys = AllowedKeys::new(book.clone(), settings.access.clone());
             let refused = |reason: String| BindError::socket(reach.bind_addr, reason);
-            let (rejection_log, unknown_count) = (RejectionLog::default(), Arc::<AtomicU64>::default());
+            let rejection_log = RejectionLog::default();
+            let unknown_count = Arc::<AtomicU64>::default();
             let builder = for_iroh
                 .builder(settings.secret_key, &outbound.behind(relays.as_deref()))
                 .map_err(refused)?

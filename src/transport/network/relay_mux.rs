@@ -99,18 +99,22 @@ impl RelayMux {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let url = format!("http://{}", listener.local_addr()?).parse().expect("an address makes a URL");
         let own = secret_key.public();
-        let (access, metrics) = (Arc::new(OwnKey(own)), Arc::<Metrics>::default());
-        let (handlers, keys) = (relay_listener::handlers(), KeyCache::new(ROUTES_MAX_COUNT));
+        let access = Arc::new(OwnKey(own));
+        let metrics = Arc::<Metrics>::default();
+        let handlers = relay_listener::handlers();
+        let keys = KeyCache::new(ROUTES_MAX_COUNT);
         let service = RelayService::new(handlers, HeaderMap::new(), None, keys, access, metrics.clone());
         let client = Box::new(move |url: RelayUrl| {
             pass.iter().fold(outbound.client(url, secret_key.clone()), ClientBuilder::auth_token)
         });
         let accepting = tokio::spawn({
-            let (service, metrics) = (service.clone(), metrics.clone());
+            let service = service.clone();
+            let metrics = metrics.clone();
             async move { relay_listener::accept(listener, &service, &metrics).await }
         });
-        let (links, routes, _accepting) =
-            (Mutex::default(), Mutex::default(), AbortOnDropHandle::new(accepting));
+        let links = Mutex::default();
+        let routes = Mutex::default();
+        let _accepting = AbortOnDropHandle::new(accepting);
         Ok(Arc::new(Self { own, url, service, metrics, client, links, routes, _accepting }))
     }
 
@@ -137,7 +141,8 @@ impl RelayMux {
     }
 
     fn open_link(self: &Arc<Self>, url: &RelayUrl) -> Link {
-        let (mux, relay) = (Arc::downgrade(self), url.clone());
+        let mux = Arc::downgrade(self);
+        let relay = url.clone();
         Link::open(url.clone(), (self.client)(url.clone()), move |peer, datagrams| {
             if let Some(mux) = mux.upgrade() {
                 mux.receive(&relay, peer, &datagrams);

@@ -75,7 +75,8 @@ async fn findings(dialer: &Dialer) -> Vec<Finding> {
 
 fn of_bypassed_proxy(endpoint: &NodeEndpoint) -> Option<Finding> {
     let url: RelayUrl = endpoint.own_peer().info.relay_url?.parse().ok()?;
-    let (failures, host) = (&endpoint.outbound.failures, url.host_str()?);
+    let failures = &endpoint.outbound.failures;
+    let host = url.host_str()?;
     let cause =
         failures.bypass(host, url.port_or_known_default()?).filter(|_| failures.of(host).is_empty())?;
     let message = format!("on node {}, {}", endpoint.node_id(), cause.observation);

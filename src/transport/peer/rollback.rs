@@ -16,7 +16,8 @@ pub(crate) struct Witnesses(pub Dialer);
 #[async_trait]
 impl Wire for Witnesses {
     fn connected(&self) -> Vec<(NodeId, PublicKey)> {
-        let (book, links) = (self.0.book(), &self.0.links);
+        let book = self.0.book();
+        let links = &self.0.links;
         let members =
             book.members().into_iter().filter_map(|id| Some((id, book.lookup(id)?.info.public_key)));
         members.filter(|(_, key)| !links.connections_of(*key).is_empty()).collect()
@@ -27,12 +28,14 @@ impl Wire for Witnesses {
     }
 
     async fn tell(&self, member: NodeId, boot: u64, reached: DurablePosition) -> Option<DurablePosition> {
-        let (request, limit) = (ReportDurablePosition { boot, reached }, self.0.endpoint.timeouts.rpc);
+        let request = ReportDurablePosition { boot, reached };
+        let limit = self.0.endpoint.timeouts.rpc;
         call(self.0.callee(member), limit, |client| async move { client.rpc(request).await }).await.ok()
     }
 
     async fn compare(&self, leader: NodeId, question: Question) -> Option<Reply> {
-        let (request, limit) = (Compare(question), self.0.endpoint.timeouts.connect);
+        let request = Compare(question);
+        let limit = self.0.endpoint.timeouts.connect;
         call(self.0.callee(leader), limit, |client| async move { client.rpc(request).await }).await.ok()?
     }
 }

@@ -84,7 +84,8 @@ impl Server {
             let config = endpoint.iroh.create_server_config_builder(accepted_alpns());
             Arc::new(config.set_transport_config(quic(&endpoint.timeouts, &endpoint.reach.relay)).build())
         });
-        let (gossip, witnesses) = (Gossip::new(dialer.clone()), Arc::new(Witnesses(dialer.clone())));
+        let gossip = Gossip::new(dialer.clone());
+        let witnesses = Arc::new(Witnesses(dialer.clone()));
         Self {
             screening: Screening::new(endpoint.clone(), handlers.clone()),
             handlers,
@@ -119,7 +120,8 @@ impl Server {
     /// [`ServeError`] if the endpoint dies.
     pub fn run(self, stop: CancellationToken) -> BoxFuture<'static, Result<(), ServeError>> {
         Box::pin(async move {
-            let (server, mut connections) = (Arc::new(self), JoinSet::new());
+            let server = Arc::new(self);
+            let mut connections = JoinSet::new();
             connections.spawn(keep_alive::run(server.dialer.clone()));
             loop {
                 let incoming = tokio::select! {
@@ -146,7 +148,8 @@ impl Server {
 
     /// Serves one connection, which keeps its slot among the handshakes until it is admitted.
     async fn serve(self: Arc<Self>, incoming: Incoming, source: Source, slot: Place) {
-        let (handlers, began) = (&self.handlers, Instant::now());
+        let handlers = &self.handlers;
+        let began = Instant::now();
         let Some(connection) = self.shake_hands(incoming, source).await else { return };
         let endpoint = &self.dialer.endpoint;
         match Protocol::accepted(connection.alpn()).handler {
@@ -354,8 +357,8 @@ impl Server {
     async fn answer_hello(&self, connection: &Connection, began: Instant) -> Result<bool, StreamError> {
         let HelloMessage::Hello(WithChannels { inner, tx, .. }) =
             self.dialer.hellos.read_hello(connection).await?;
-        let (claimed, answer) =
-            (inner.node_id, self.dialer.hellos.receive_hello(connection, inner, began).await);
+        let claimed = inner.node_id;
+        let answer = self.dialer.hellos.receive_hello(connection, inner, began).await;
         if let Err(refusal) = &answer
             && *refusal != Refusal::Restarted
         {

@@ -74,7 +74,9 @@ impl JoinTicket {
         [Self::KIND, CLIENT_TICKET_KIND].into_iter().fold(message.to_owned(), |message, kind| {
             // A ticket may be wrapped, or in upper case.
             let is_of_ticket = |c: char| c.is_ascii_alphanumeric() || matches!(c, '\r' | '\n');
-            let (lower, mut shown, mut from) = (message.to_ascii_lowercase(), String::new(), 0);
+            let lower = message.to_ascii_lowercase();
+            let mut shown = String::new();
+            let mut from = 0;
             while let Some(at) = lower[from..].find(kind) {
                 let end = from + at + kind.len();
                 shown.push_str(&message[from..end]);

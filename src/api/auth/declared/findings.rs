@@ -45,7 +45,8 @@ pub(super) fn all(
         let report = other.report.as_ref().filter(|report| other.answers && report.auth_revision.is_some());
         let Some(report) = report else { continue };
         let differing = entries.iter().filter(|(digest, _)| !report.entries.contains(digest));
-        let (items, other) = (list(differing.map(|(_, label)| label)), named(*node_id));
+        let items = list(differing.map(|(_, label)| label));
+        let other = named(*node_id);
         if !items.is_empty() {
             let message = format!(
                 "node {own} declares {items}, which node {other} declares differently or not at all. Both declarations are in force"

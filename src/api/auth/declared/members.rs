@@ -71,7 +71,8 @@ impl Members {
 }
 
 fn updated(before: Option<&Other>, answer: Option<Option<UsersReport>>) -> Other {
-    let (answers, last) = (answer.is_some(), before.map(|before| before.report.clone()));
+    let answers = answer.is_some();
+    let last = before.map(|before| before.report.clone());
     let report = match answer {
         None => last.unwrap_or_else(|| Some(UsersReport::default())),
         // The member has just started. Its earlier report counts until it has read the cluster's users.

@@ -64,7 +64,8 @@ pub(super) fn plan(declared: &Declared, stored: &Stored, passwords: &Passwords, 
         plan.ensure_role(name, role, stored.roles.get(name));
     }
     for (name, user) in &declared.users {
-        let (existing, known) = (stored.users.get(name), passwords.by_user.get(name));
+        let existing = stored.users.get(name);
+        let known = passwords.by_user.get(name);
         let hash = known.and_then(|known| plan.hash_to_store(name, known, stored.revision, others));
         match (existing, hash) {
             (Some(_), None) => {}
@@ -154,7 +155,8 @@ impl Plan {
 }
 
 fn objection(node_id: NodeId, other: &Other, stored: Salt, revision: u64) -> Option<Objection> {
-    let (report, stamp) = (other.report.as_ref()?, stored.stamp());
+    let report = other.report.as_ref()?;
+    let stamp = stored.stamp();
     let (holds, is_unverified) = (report.held.contains(&stamp), report.unverified.contains(&stamp));
     let is_outdated = report.auth_revision < Some(revision);
     if !other.answers {

@@ -55,9 +55,12 @@ pub(crate) fn decode(name: &str, json: &[u8]) -> Result<Transcoded, Refusal> {
         b"" | b"null" => b"{}",
         json => json,
     };
-    let (descriptor, mut all, mut rest) = (describe(name), Vec::new(), json);
+    let descriptor = describe(name);
+    let mut all = Vec::new();
+    let mut rest = json;
     while !rest.is_empty() {
-        let (mut parser, elements) = (serde_json::Deserializer::from_slice(rest), Cell::new(0));
+        let mut parser = serde_json::Deserializer::from_slice(rest);
+        let elements = Cell::new(0);
         let message = parser.deserialize_map(Object { descriptor: &descriptor, elements: &elements });
         ensure_within_ceiling(elements.get())?;
         let message = message.map_err(|error| {

@@ -49,7 +49,8 @@ impl Serialize for Encoded<'_> {
         if self.bytes.len() <= WHOLE_MAX_BYTES {
             return tree(self.descriptor.clone(), self.bytes).serialize(json);
         }
-        let (mut rest, mut scalars) = (self.bytes, Vec::new());
+        let mut rest = self.bytes;
+        let mut scalars = Vec::new();
         let mut fields = BTreeMap::<String, Field<'_>>::new();
         while !rest.is_empty() {
             let start = rest;

@@ -30,7 +30,9 @@ impl From<WatchResponse> for Outgoing {
 
 /// Splits events into fragments. The last one has the flag `fragment` of `head`.
 pub(super) fn fragments(head: &WatchResponse, events: Vec<Event>) -> Vec<WatchResponse> {
-    let (mut fragments, mut batch, mut size) = (Vec::new(), Vec::new(), Size::default());
+    let mut fragments = Vec::new();
+    let mut batch = Vec::new();
+    let mut size = Size::default();
     for event in events {
         let added = std::slice::from_ref(&event);
         if size.plus(added).bytes > FRAGMENT_MAX_BYTES && !batch.is_empty() {
@@ -50,7 +52,8 @@ pub(super) fn fragments(head: &WatchResponse, events: Vec<Event>) -> Vec<WatchRe
 
 /// Makes one response of a large revision. The events are read twice, because a gRPC message begins with its length.
 pub(super) async fn unfragmented(head: WatchResponse, chunks: Chunks) -> Result<LongResponse, ChunkError> {
-    let (mut measured, mut size) = (chunks.clone(), Size::default());
+    let mut measured = chunks.clone();
+    let mut size = Size::default();
     while let Some(events) = measured.next().await? {
         size = size.plus(&events);
     }

@@ -39,8 +39,8 @@ impl Admissions {
     /// Records machines before a step of the reconciler, so that every member knows which of them are removed automatically, and
     /// may therefore rejoin with their keys.
     pub(crate) async fn release(&self, machines: Vec<(PublicKey, Machine)>) -> Result<(), ClusterError> {
-        let (reader, has_rows) =
-            (&self.replica.reader, self.replica.cluster_version()? >= ClusterVersion::FOURTH);
+        let reader = &self.replica.reader;
+        let has_rows = self.replica.cluster_version()? >= ClusterVersion::FOURTH;
         for (key, machine) in machines.iter().filter(|(_, machine)| machine.is_released && !has_rows) {
             let earlier = reader.releases().map_err(unreadable)?;
             if earlier.len() >= RELEASES_MAX_COUNT {

@@ -31,7 +31,8 @@ pub(super) async fn ensure_caught_up(
     admissions: &Admissions,
     change: &MembershipChange,
 ) -> Result<(), ClusterError> {
-    let (replica, waited_ms) = (&admissions.replica, limits::REQUEST_TIMEOUT_MS);
+    let replica = &admissions.replica;
+    let waited_ms = limits::REQUEST_TIMEOUT_MS;
     let (voters, committed) =
         observe::with_metrics(&replica.raft, |it| (membership::newest_voters(it), it.local_committed));
     let needed = committed.map_or(0, |committed| committed.index);

@@ -23,7 +23,8 @@ const RESTORE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Aborts each restore that uploads no data for `timeout`, while this node leads. Runs until it is dropped.
 pub fn abort_when_idle(services: Services, timeout: Duration) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let (replica, mut idle) = (&services.replica, Idle::default());
+        let replica = &services.replica;
+        let mut idle = Idle::default();
         loop {
             aspen_raft::ticks::pause(RESTORE_CHECK_INTERVAL).await;
             if !replica.has_leader() {

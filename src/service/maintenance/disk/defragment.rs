@@ -128,7 +128,8 @@ impl Defragmenter {
     }
 
     async fn renew_snapshot(&self) -> io::Result<()> {
-        let (raft, applied) = (&self.replica.raft, self.replica.reader().applied_index());
+        let raft = &self.replica.raft;
+        let applied = self.replica.reader().applied_index();
         if observe::with_metrics(raft, snapshot_index) >= applied {
             return Ok(());
         }

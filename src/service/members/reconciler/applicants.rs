@@ -49,7 +49,8 @@ impl Applicants {
         self.waiting.retain(|_, (_, at)| at.elapsed() < REPORTED_FOR);
         let mut release = None;
         for (call, reply) in pending {
-            let (key, dossier) = (call.application.joiner.public_key, dossier(services, view, &call).await?);
+            let key = call.application.joiner.public_key;
+            let dossier = dossier(services, view, &call).await?;
             self.waiting.remove(&key);
             let decision = match verdict(view, &call, &dossier) {
                 Verdict::Take(step) => {
@@ -103,7 +104,8 @@ impl Applicants {
         joiner: Joiner,
         dossier: &Dossier,
     ) -> Result<NodeId, ClusterError> {
-        let (admissions, hash) = (&reconfiguration.admissions, call.ticket.unwrap_or(call.own_secret));
+        let admissions = &reconfiguration.admissions;
+        let hash = call.ticket.unwrap_or(call.own_secret);
         if let Some((node_id, pending)) = dossier.pending
             && (pending.ticket, pending.incarnation) == (Some(hash), joiner.incarnation)
         {
@@ -131,7 +133,8 @@ impl Applicants {
 }
 
 async fn dossier(services: &Services, view: &View, call: &ApplyCall) -> Result<Dossier, KvError> {
-    let (reader, key) = (&services.replica.reader, call.application.joiner.public_key);
+    let reader = &services.replica.reader;
+    let key = call.application.joiner.public_key;
     let mut pending = reader
         .admitted()
         .map_err(unreadable)?

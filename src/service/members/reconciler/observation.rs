@@ -22,9 +22,11 @@ pub(super) fn view(
     contacts: &BTreeMap<NodeId, Contact>,
     reports: &BTreeMap<NodeId, Report>,
 ) -> Result<View, KvError> {
-    let (replica, membership) = (&admissions.replica, &metrics.membership_config);
+    let replica = &admissions.replica;
+    let membership = &metrics.membership_config;
     let recorded: BTreeMap<_, _> = replica.recorded_members().map_err(unreadable)?.into_iter().collect();
-    let (mut members, disk) = (BTreeMap::new(), replica.disk.status(Instant::now()));
+    let mut members = BTreeMap::new();
+    let disk = replica.disk.status(Instant::now());
     for (&id, info) in membership.nodes() {
         let declaration = reports.get(&id).map(|report| report.declaration.clone());
         let least = if declaration.is_some() { Contact::Doubtful } else { Contact::Silent };

@@ -143,7 +143,8 @@ fn keys_to_delete(
     range: &KeyRange,
     budget: &mut Budget,
 ) -> Result<(Vec<(Bytes, KeyMeta)>, bool), StateError> {
-    let (mut keys, mut more) = (Vec::new(), false);
+    let mut keys = Vec::new();
+    let mut more = false;
     read::visit_live(tables, range, |key, live| {
         // That release counted a key's whole row: its checksum, header and value too.
         let header_bytes = postcard::experimental::serialized_size(&live).expect("a header encodes");
@@ -166,7 +167,8 @@ fn read_page(
     keys_only: bool,
     budget: &mut Budget,
 ) -> Result<OpResult, StateError> {
-    let (mut kvs, mut more) = (Vec::new(), false);
+    let mut kvs = Vec::new();
+    let mut more = false;
     read::visit_live(tables, range, |key, live| {
         let value = if keys_only { Bytes::new() } else { read::value(tables, key, &live)? };
         let bytes = key.len() + value.len() + KV_OVERHEAD_BYTES;
@@ -184,7 +186,8 @@ fn read_page(
 
 /// Tickets and members follow the same rules as today. These commands had no session, so no reply is stored.
 fn admit(applier: &mut Applier<'_>, op: &MemberOp) -> Result<WriteReply, Failure> {
-    let (bytes, supports) = (Bytes::copy_from_slice, MIGRATED_VERSION.0);
+    let bytes = Bytes::copy_from_slice;
+    let supports = MIGRATED_VERSION.0;
     let (op, now_ms) = match *op {
         MemberOp::IssueTicket { hash, now_ms, expires_at_ms, uses } => {
             (Op::IssueTicket(TicketIssue { secret_hash: bytes(&hash), expires_at_ms, uses }), now_ms)

@@ -92,8 +92,9 @@ fn take_row<'c>(rest: &mut &'c [u8]) -> Result<BackupRow<'c>, String> {
         (*number, *rest) = (u64::from_le_bytes(*bytes), after);
     }
     let [created, changed, version, _lease] = numbers;
-    let (create_revision, mod_revision, value) =
-        (Revision(created), Revision(changed), blocks::take_bytes(rest)?);
+    let create_revision = Revision(created);
+    let mod_revision = Revision(changed);
+    let value = blocks::take_bytes(rest)?;
     Ok(BackupRow { key, create_revision, mod_revision, version, lease: 0, lease_ttl_s: 0, value })
 }
 

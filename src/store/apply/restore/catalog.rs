@@ -142,7 +142,8 @@ impl Applier<'_> {
     }
 
     fn add_staged_auth(&mut self) -> Result<RestoreReport, StateError> {
-        let (mut report, mut clients) = (RestoreReport::default(), auth::all_clients(self.tables)?);
+        let mut report = RestoreReport::default();
+        let mut clients = auth::all_clients(self.tables)?;
         for (key, mut row) in self.take_staged_auth()? {
             let (what, name) = auth::name_in(&key).expect("only users, roles and clients are staged");
             let is_added = match self.tables.get(Table::Auth, &key)? {

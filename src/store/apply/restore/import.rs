@@ -70,8 +70,8 @@ impl Applier<'_> {
             Err(Failure::Broken(error)) => return Err(error),
         };
         for events in step.events.chunk_by(|left, right| kv(left).mod_revision == kv(right).mod_revision) {
-            let (source, current) =
-                (Revision::from(kv(&events[0]).mod_revision), self.head.revisions.current);
+            let source = Revision::from(kv(&events[0]).mod_revision);
+            let current = self.head.revisions.current;
             if import.kept_up_to.is_some_and(|kept| kept != current || source <= current) {
                 import.kept_up_to = None;
                 self.restart_history_at(jump, id);
@@ -88,7 +88,8 @@ impl Applier<'_> {
     /// Checks events before the first one is applied. Returns `None` if a client has changed one of their keys in this store.
     /// Otherwise it returns an unused revision, to which the caller jumps only if it cannot keep the source's revisions.
     fn check_mirrored(&self, import: Import, events: &[Event]) -> Result<Option<Revision>, Failure> {
-        let (mut newest, mut seen) = (self.head.revisions.current, BTreeSet::new());
+        let mut newest = self.head.revisions.current;
+        let mut seen = BTreeSet::new();
         for event in events {
             let kv = kv(event);
             newest = newest.max(kv.mod_revision.into());
@@ -142,7 +143,8 @@ impl Applier<'_> {
     }
 
     fn mirror_reply(&self, import: Import, changed_in_both: bool) -> Reply {
-        let (revisions_kept, auth_enabled) = (import.kept_up_to.is_some(), self.head.auth.is_enabled);
+        let revisions_kept = import.kept_up_to.is_some();
+        let auth_enabled = self.head.auth.is_enabled;
         self.report(Some(RestoreReport {
             revisions_kept,
             auth_enabled,

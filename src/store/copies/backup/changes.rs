@@ -297,7 +297,8 @@ impl<R: Read> ChangeReader<R> {
         let (_, header) = blocks::read_block(&mut input, Part::Header)?.unwrap_or_default();
         let (chain, from) =
             read_header(&header).map_err(|reason| BlockError::malformed(Part::Header, reason))?;
-        let (totals, sequence) = (Totals::default(), Sequence::after(from));
+        let totals = Totals::default();
+        let sequence = Sequence::after(from);
         Ok(Self { chain, from, input, chunk: Vec::new(), offset: 0, totals, sequence, catalog: None })
     }
 

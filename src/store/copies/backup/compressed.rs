@@ -115,7 +115,9 @@ fn expanded_bytes(key: &[u8], value: Value<'_>) -> Result<usize, String> {
 
 /// Turns a chunk into plain rows, which the caller must still check.
 pub(crate) fn expand(mut chunk: &[u8]) -> Result<Vec<u8>, String> {
-    let (mut rows, mut key, mut original) = (Vec::with_capacity(EXPANDED_MAX_BYTES), Vec::new(), Vec::new());
+    let mut rows = Vec::with_capacity(EXPANDED_MAX_BYTES);
+    let mut key = Vec::new();
+    let mut original = Vec::new();
     while !chunk.is_empty() {
         let stored: StoredRow<'_>;
         (stored, chunk) = postcard::take_from_bytes(chunk).map_err(|_| "a row is cut off or invalid")?;

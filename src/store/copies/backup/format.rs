@@ -133,7 +133,8 @@ impl BackupDecoder {
         let part = self.input.split_to(length);
         self.length += length;
         let Some(header) = self.header else {
-            let (version, mut rest) = (read_version(&part)?, &part[blocks::START_BYTES..]);
+            let version = read_version(&part)?;
+            let mut rest = &part[blocks::START_BYTES..];
             self.catalog = (version >= PLAIN_VERSION).then(|| catalog::take(&mut rest)).transpose()?;
             let header = read_header(rest)?;
             self.layout = match version {

@@ -31,7 +31,8 @@ pub(super) fn write_at(
     ahead: Option<ReadAhead>,
     out: &mut dyn Write,
 ) -> io::Result<()> {
-    let (mut keys, mut used_leases) = (0, BTreeSet::new());
+    let mut keys = 0;
+    let mut used_leases = BTreeSet::new();
     visit_keys(tables, revision, &mut |_, live, _| {
         keys += 1;
         if live.lease != 0 {
@@ -66,7 +67,8 @@ fn visit_keys(
 ) -> io::Result<()> {
     let revisions = Head::load(tables)?.revisions;
     revisions.ensure_readable(revision).map_err(io::Error::other)?;
-    let (mut visited, mut rows_left) = (Ok(()), usize::MAX);
+    let mut visited = Ok(());
+    let mut rows_left = usize::MAX;
     let mut scan = Scan::new(KeyRange::all(), ChangeId::after(revision));
     scan.run(tables, ChangeId::after(revisions.current), &mut rows_left, |key, live| {
         let lease = leases::lease(tables, live.lease)?.filter(|lease| !lease.is_ending);

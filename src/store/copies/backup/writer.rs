@@ -241,7 +241,8 @@ impl ChunkSteps {
         if self.chunk.is_empty() {
             return None;
         }
-        let (number, checksum) = (self.totals.chunks, crc32c::crc32c(&self.chunk));
+        let number = self.totals.chunks;
+        let checksum = crc32c::crc32c(&self.chunk);
         self.totals.add_chunk(checksum);
         Some(RestoreStep::chunk(self.id, number, checksum, std::mem::take(&mut self.chunk).into()))
     }

@@ -114,7 +114,9 @@ fn verify(
         return Err(ReadError::NoChecksum);
     }
     file.rewind()?;
-    let (mut hash, mut chunk, mut done) = (Sha256::new(), Vec::new(), 0);
+    let mut hash = Sha256::new();
+    let mut chunk = Vec::new();
+    let mut done = 0;
     let total = length - CHECKSUM_BYTES as u64;
     while done < total {
         chunk.resize(usize::try_from(READ_BYTES.min(total - done)).expect("a chunk fits into memory"), 0);
@@ -200,7 +202,8 @@ impl<R: Read + Seek> Conversion<'_, R> {
         let Some(mut changes) = self.database.bucket(buckets::KEY)? else {
             return Err(ReadError::corrupt("it is a bbolt database, but has no bucket of keys"));
         };
-        let (mut revision, mut done) = (Revision(1), 0);
+        let mut revision = Revision(1);
+        let mut done = 0;
         while let Some(row) = self.database.next(&mut changes)? {
             let change = ChangeKey::decode(&row.key).ok_or_else(|| invalid_row(buckets::KEY))?;
             let value = self.database.value(row.value)?;
@@ -229,7 +232,8 @@ impl<R: Read + Seek> Conversion<'_, R> {
         out: &mut impl Write,
     ) -> Result<(), ReadError> {
         let mut backup = BackupWriter::begin(out, header, catalog).map_err(not_written)?;
-        let (mut done, mut without_lease) = (0, 0);
+        let mut done = 0;
+        let mut without_lease = 0;
         index.for_each(|row, checksum| {
             let value = self.database.value(row)?;
             if crc32c::crc32c(&value) != checksum {
@@ -278,7 +282,8 @@ impl<R: Read + Seek> Conversion<'_, R> {
         bucket: &[u8],
         convert: fn(M) -> T,
     ) -> Result<Vec<T>, ReadError> {
-        let (mut messages, mut bytes) = (Vec::new(), 0);
+        let mut messages = Vec::new();
+        let mut bytes = 0;
         let Some(mut rows) = self.database.bucket(bucket)? else { return Ok(messages) };
         while let Some(row) = self.database.next(&mut rows)? {
             bytes += u64::from(row.value.length).max(size_of::<T>() as u64);

@@ -179,7 +179,8 @@ impl SnapshotDir {
 
     /// The partial file of a snapshot, which is empty if it is new. Those of other snapshots are removed.
     pub(super) fn open_partial(&self, id: SnapshotId, turn: Turn) -> io::Result<TemporaryFile> {
-        let (path, mut is_there) = (self.path.join(id.file_name(unique_number())), false);
+        let path = self.path.join(id.file_name(unique_number()));
+        let mut is_there = false;
         let mut found = self.disk.list(&self.path)?;
         found.retain(|file| has_extension(file, PARTIAL));
         for file in found {

@@ -45,7 +45,9 @@ pub(crate) struct Throttle {
 
 impl Throttle {
     pub(crate) fn begin(watermarks: Arc<Watermarks>, sizes: Arc<Sizes>) -> Self {
-        let (now, log, first_sizes) = (Instant::now(), watermarks.syncs().of_log(), sizes.load());
+        let now = Instant::now();
+        let log = watermarks.syncs().of_log();
+        let first_sizes = sizes.load();
         let policy = ThrottlePolicy::new(first_sizes.0, log.usual);
         Self {
             watermarks,
@@ -106,7 +108,8 @@ impl Throttle {
     }
 
     fn next_pause(&mut self) -> Duration {
-        let (now, syncs) = (Instant::now(), self.watermarks.syncs());
+        let now = Instant::now();
+        let syncs = self.watermarks.syncs();
         let log = syncs.of_log();
         let ((file, applied), (first_file, first_applied)) = (self.sizes.load(), self.first_sizes);
         let (policy, pause) = self.policy.after(Step {

@@ -74,7 +74,9 @@ impl ChecksummedFile {
         path: &Path,
         alarm: CorruptionAlarm,
     ) -> Self {
-        let (sums, failure, timed) = (RwLock::default(), OnceLock::new(), OnceLock::new());
+        let sums = RwLock::default();
+        let failure = OnceLock::new();
+        let timed = OnceLock::new();
         let path = path.to_owned();
         Self(Arc::new(Checked {
             inner,

@@ -118,7 +118,8 @@ impl PageChecksums {
     }
 
     fn expected_at(&self, offset: u64) -> Option<(u32, Tree)> {
-        let (block, expected) = (usize::try_from(offset / BLOCK_BYTES).ok()?, self.lock());
+        let block = usize::try_from(offset / BLOCK_BYTES).ok()?;
+        let expected = self.lock();
         let number = expected.tree_numbers.get(block)?.checked_sub(1)?;
         Some((expected.checksums[block], expected.trees[usize::from(number)]))
     }

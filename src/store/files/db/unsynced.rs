@@ -26,7 +26,9 @@ impl Unsynced {
     /// Splits the file into ranges that each hold at least one step of written bytes. The rest, less than one
     /// step, is left to the sync.
     pub(super) fn steps(self) -> Vec<Range<u64>> {
-        let (mut steps, mut from, mut bytes) = (Vec::new(), 0, 0);
+        let mut steps = Vec::new();
+        let mut from = 0;
+        let mut bytes = 0;
         for (stretch, written) in self.0 {
             bytes += written;
             if bytes >= STEP_BYTES {

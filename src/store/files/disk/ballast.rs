@@ -59,7 +59,8 @@ pub(super) fn keep(dir: &Path, free_bytes: u64) -> io::Result<()> {
 
 /// Whether a crash has left the file short, or it has the zeros that release 0.1.4 wrote, which may take no space.
 fn lacks_space(path: &Path) -> io::Result<bool> {
-    let (mut file, mut start) = (File::open(path)?, [0; 16]);
+    let mut file = File::open(path)?;
+    let mut start = [0; 16];
     if file.metadata()?.len() < EMERGENCY_RESERVE_BYTES {
         return Ok(true);
     }
@@ -107,8 +108,8 @@ pub(super) struct ReserveBackedFile {
 impl ReserveBackedFile {
     pub(super) fn new(file: File, path: &Path) -> io::Result<Self> {
         let metadata = file.metadata()?;
-        let (inode, to_free) =
-            (metadata.ino(), (metadata.nlink() > 0).then(|| file.try_clone()).transpose()?);
+        let inode = metadata.ino();
+        let to_free = (metadata.nlink() > 0).then(|| file.try_clone()).transpose()?;
         let path = path_in_use(path);
         Ok(Self { file: FileBackend::new(file), to_free, inode, path })
     }

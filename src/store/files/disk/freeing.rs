@@ -35,7 +35,8 @@ pub(super) fn free_replaced(file: &File, dir: &Path) -> io::Result<()> {
     if metadata.nlink() > 0 || metadata.len() <= FREE_AT_ONCE_MAX_BYTES {
         return Ok(());
     }
-    let (file, dir) = (file.try_clone()?, dir.to_owned());
+    let file = file.try_clone()?;
+    let dir = dir.to_owned();
     let free = move || {
         // The rename is synced first, so that a power cut cannot bring back a truncated file.
         File::open(dir)?.sync_all()?;

@@ -319,7 +319,8 @@ fn locate(offset: u64) -> (u64, usize) {
 fn spans(offset: u64, count: usize) -> impl Iterator<Item = (u64, Range<usize>, Range<usize>)> {
     let mut done = 0;
     std::iter::from_fn(move || {
-        let (start, (number, position)) = (done, locate(offset + done as u64));
+        let start = done;
+        let (number, position) = locate(offset + done as u64);
         let length = (BLOCK_BYTES - position).min(count - start);
         done += length;
         (length > 0).then_some((number, position..position + length, start..done))

@@ -84,7 +84,9 @@ impl Count {
         while *rows_left > 0 {
             let next_span =
                 self.census.as_ref().and_then(|census| lock(&census.spans).skip(&mut self.scan, total));
-            let (start, mut keys, mut rows) = (self.scan.rest().key.clone(), 0, SPAN_ROWS);
+            let start = self.scan.rest().key.clone();
+            let mut keys = 0;
+            let mut rows = SPAN_ROWS;
             let pause = self.scan.run(source.tables, source.next, &mut rows, |key, _| {
                 let is_uncounted = next_span.as_ref().is_none_or(|next| key < next);
                 keys += u64::from(is_uncounted);

@@ -70,7 +70,8 @@ impl SizeScan {
     pub(crate) fn step(mut self, tables: &Tables) -> Result<Self, StateError> {
         let Some(rest) = self.rest.take() else { return Ok(self) };
         let compacted = Head::load(tables)?.revisions.compacted;
-        let (mut entries, mut read_bytes) = (Entries::new(tables, &rest, true)?, 0);
+        let mut entries = Entries::new(tables, &rest, true)?;
+        let mut read_bytes = 0;
         loop {
             let mut versions = match self.paused.take() {
                 Some(paused) => paused,

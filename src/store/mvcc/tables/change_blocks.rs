@@ -33,7 +33,8 @@ pub(crate) fn encode_changes(changes: &FrozenChanges, out: &mut impl Write) -> i
             write(Block::Moves(below.map(|table| table.map(Table::id))))?;
         }
         for table in Table::ALL {
-            let (mut rows, mut block_bytes) = (Vec::new(), 0);
+            let mut rows = Vec::new();
+            let mut block_bytes = 0;
             let mut add = |key: &[u8], row: Option<&[u8]>| {
                 let row_bytes = key.len() + row.map_or(0, <[u8]>::len);
                 if block_bytes + row_bytes > SNAPSHOT_CHUNK_MAX_BYTES && !rows.is_empty() {

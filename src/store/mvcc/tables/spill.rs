@@ -72,7 +72,8 @@ impl SpillArea {
     }
 
     fn create(&self) -> io::Result<Arc<SpillFile>> {
-        let (path, cache_bytes) = ((self.new_path)(), self.threshold_bytes.min(CACHE_MAX_BYTES));
+        let path = (self.new_path)();
+        let cache_bytes = self.threshold_bytes.min(CACHE_MAX_BYTES);
         // Nothing listens to this file's corruption alarm: a corrupt page also fails its read, which stops the node.
         let (database, _) =
             db::create_checked(&self.disk, &path, &path, cache_bytes, &CorruptionAlarm::default())
@@ -115,7 +116,9 @@ pub(super) fn unreadable(error: StateError) -> StateError {
 impl Drop for SpillFile {
     fn drop(&mut self) {
         // The file is closed on a blocking thread, because closing waits for the disk and an async task may drop the last reference.
-        let (database, disk, path) = (self.database.take(), self.disk.clone(), self.path.clone());
+        let database = self.database.take();
+        let disk = self.disk.clone();
+        let path = self.path.clone();
         runtime::hand_off(move || {
             drop(database);
             match disk.open_to_write(&path) {

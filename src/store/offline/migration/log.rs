@@ -99,7 +99,9 @@ impl OldLog {
         mut write: impl FnMut(&[Entry]) -> Result<(), MigrationError>,
     ) -> Result<(), MigrationError> {
         progress.begin("copying log entries", self.count())?;
-        let (mut before, mut batch, mut bytes) = (self.purged, Vec::new(), 0);
+        let mut before = self.purged;
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         for row in
             self.entries.range(next_index(self.purged)..).map_err(|error| unreadable(&self.path, error))?
         {

@@ -338,7 +338,8 @@ impl Conversion<'_, '_, '_> {
             let OldAdmitted { public_key, incarnation, wants_vote, is_member, ticket, since_ms } =
                 postcard::from_bytes(content)
                     .map_err(|error| this.old.corrupt_row(ADMISSIONS, key, error))?;
-            let (starts, supports) = (0, MIGRATED_VERSION);
+            let starts = 0;
+            let supports = MIGRATED_VERSION;
             let admitted = Admitted {
                 public_key,
                 incarnation,

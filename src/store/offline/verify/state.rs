@@ -105,7 +105,9 @@ fn check_tables(
         ..StateFileSummary::default()
     };
     let restoring = head::load_restoring(tables)?;
-    let (mut sessions, mut staged, mut leases) = ([0_u64; 2], [0_u64; 2], 0);
+    let mut sessions = [0_u64; 2];
+    let mut staged = [0_u64; 2];
+    let mut leases = 0;
     for table in Table::ALL {
         for row in tables.all_rows(table)? {
             let (key, value) = row?;

@@ -36,8 +36,8 @@ impl Store {
     /// Prepares to read the backup's values in their order on disk, and to sort them by key in a temporary file. Returns `None` if that
     /// would not be faster, or if the file does not fit beside the backup.
     fn read_ahead(&self, space: &Arc<Space>, throttle: &SharedThrottle) -> io::Result<Option<ReadAhead>> {
-        let (file_bytes, keys) =
-            (self.file_bytes()?, self.with_alarm_io(|| Ok(Head::load(&self.tables())?.keys))?);
+        let file_bytes = self.file_bytes()?;
+        let keys = self.with_alarm_io(|| Ok(Head::load(&self.tables())?.keys))?;
         let memory_bytes = read_ahead::memory_bytes_for(file_bytes, keys, self.options.cache());
         let Some(memory_bytes) = memory_bytes.filter(|_| space.fits_beside_writes(2 * file_bytes)) else {
             return Ok(None);
@@ -74,7 +74,8 @@ impl Store {
         copy: C,
         measure: M,
     ) -> io::Result<(impl FnOnce() + Send + use<C, M>, GrowingBackup)> {
-        let (store, tables) = (self.clone(), self.tables());
+        let store = self.clone();
+        let tables = self.tables();
         let temporary = self.snapshots.create_temporary()?;
         let throttled = throttled(&temporary, throttle);
         let same_tables = tables.clone();

@@ -165,7 +165,8 @@ impl Store {
     /// small, a new snapshot's length shows that the file is full enough, or the last measurement still holds.
     fn rows_bytes_if_due(&self) -> io::Result<Option<u64>> {
         let mut last = self.defrag_check.lock().unwrap_or_else(PoisonError::into_inner);
-        let (file_bytes, tables) = (self.file_bytes()?, self.tables());
+        let file_bytes = self.file_bytes()?;
+        let tables = self.tables();
         let mut known_bytes = 0;
         if let Some((meta, snapshot)) = self.snapshots.current()
             && meta.last_log_id != last.snapshot
@@ -286,7 +287,8 @@ impl Copy<'_> {
         let mut throttle = self.store.throttle_of_copy();
         for table in Table::ALL {
             let mut rows = from.all_rows(table)?;
-            let (mut found, mut more) = (0, true);
+            let mut found = 0;
+            let mut more = true;
             while more {
                 if self.backlog(&self.store.checkpointer())?.end > 0 {
                     // Writes have taken some of the space that the copy began with.

@@ -82,9 +82,11 @@ impl Store {
         *installing = None;
         let new = TableWriter::on(handle.tables()?)
             .spilling_to(self.snapshots.spill_area(self.options.spill_threshold_bytes));
-        let (summary, admissions) = (StateSummary::load(&new)?, admissions::copy(&new)?);
+        let summary = StateSummary::load(&new)?;
+        let admissions = admissions::copy(&new)?;
 
-        let (mut checkpointer, mut writer) = (self.checkpointer(), self.writer());
+        let mut checkpointer = self.checkpointer();
+        let mut writer = self.writer();
         self.snapshots.make_current(meta.clone(), data)?;
         self.disk.rename(&self.new_path(), &self.path)?;
         self.sync_replacement(self.handle())?;

@@ -118,7 +118,8 @@ impl OpenStore {
         read: impl FnOnce(&Tables, &dyn Fn() -> bool) -> Result<T, StateError> + Send + 'static,
     ) -> Result<T, StateError> {
         const ANSWERED: &str = "each read that is waited for is answered";
-        let (task, (sender, mut answered)) = (Arc::new(()), oneshot::channel());
+        let task = Arc::new(());
+        let (sender, mut answered) = oneshot::channel();
         let answer = Box::new(move |state: &Self| {
             let found = state.read_tables(|tables| read(tables, &|| !sender.is_closed()));
             sender.send(found).ok();

@@ -31,8 +31,10 @@ pub(crate) struct Rebuild {
 impl Rebuild {
     /// Begins with what a snapshot holds, or with an empty state.
     pub(crate) fn begin(dir: &Path, snapshot: Option<(&SnapshotMeta, &SnapshotData)>) -> io::Result<Self> {
-        let (disk, path): (Arc<dyn Disk>, _) = (Arc::new(RealDisk), dir.join(NEW_STATE_FILE));
-        let (options, alarm) = (StorageOptions::default(), CorruptionAlarm::default());
+        let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+        let path = dir.join(NEW_STATE_FILE);
+        let options = StorageOptions::default();
+        let alarm = CorruptionAlarm::default();
         let handle = match snapshot {
             Some((meta, data)) => {
                 NewDatabase::begin(&disk, &path, options, &alarm, &data.reader())?.finish(meta, data.len())?

@@ -171,7 +171,8 @@ impl History<'_> {
         }
         let (first, last) = (span.first.to_key(), span.last.to_key());
         let rows = self.tables.rows(Table::Changes, (Bound::Included(&first), Bound::Included(&last)))?;
-        let (mut changes, mut bytes) = (Vec::<Changed>::new(), 0);
+        let mut changes = Vec::<Changed>::new();
+        let mut bytes = 0;
         for (row_count, row) in rows.enumerate() {
             let (row, stored) = row?;
             let at = ChangeId::from_key(&row)?;

@@ -59,7 +59,8 @@ impl Inboxes {
     /// Whether an inbox may grow by `added_bytes`. Once half of the memory is in use, each inbox is limited to an equal share of the other
     /// half, or a few kilobytes, so that paused clients leave memory to others.
     fn have_capacity(self: &Arc<Self>, inbox_bytes: usize, added_bytes: usize) -> bool {
-        let (bytes, half) = (self.bytes.load(Ordering::Relaxed) + added_bytes, self.max_bytes / 2);
+        let bytes = self.bytes.load(Ordering::Relaxed) + added_bytes;
+        let half = self.max_bytes / 2;
         let inbox_bytes = inbox_bytes + added_bytes;
         bytes <= half
             || inbox_bytes <= UNCOUNTED_EVENTS_MAX_BYTES

@@ -93,7 +93,8 @@ impl Chunks {
     pub async fn next(&mut self) -> Result<Option<Vec<Event>>, ChunkError> {
         self.recipient.end_sending();
         while let Some(span) = self.rest {
-            let (watched, retained) = (self.watched.clone(), self.retained.clone());
+            let watched = self.watched.clone();
+            let retained = self.retained.clone();
             let read = move |newest: &History<'_>| {
                 let tables = retained.tables();
                 let history = History { tables: tables.as_ref().unwrap_or(newest.tables), ..*newest };

@@ -88,7 +88,8 @@ impl WatchStream {
         let newest = self.state.summary().revision();
         #[cfg(madsim)]
         let from = if planted::has(Bug::WatchResumesLate) { from.map(Revision::next) } else { from };
-        let (from, open) = (from.unwrap_or(newest.next()), self.state.watches().open.clone());
+        let from = from.unwrap_or(newest.next());
+        let open = self.state.watches().open.clone();
         self.open.insert(id, OpenWatch { watched: Arc::new(watched), number: None, from, _open: open });
         self.inbox.queue().watch_count = self.open.len();
         self.register(id, from);
@@ -155,11 +156,13 @@ impl WatchStream {
             return Ok(Notification::Progress { revision });
         }
         self.recipient.end_sending();
-        let (state, inbox) = (self.state.clone(), self.inbox.clone());
+        let state = self.state.clone();
+        let inbox = self.inbox.clone();
         loop {
             self.memory = ReplyShare::default();
             if let Some((id, task)) = &mut self.reading {
-                let (id, read) = (*id, task.result().await);
+                let id = *id;
+                let read = task.result().await;
                 self.reading = None;
                 if let Some(notification) = self.finish(id, read?) {
                     return Ok(notification);
@@ -276,7 +279,8 @@ async fn read_from(
     from: Revision,
 ) -> Result<Read, StateError> {
     // The summary is published after the tables, so the tables that are read below have this revision.
-    let (newest, wanted) = (state.summary().revision(), watched.clone());
+    let newest = state.summary().revision();
+    let wanted = watched.clone();
     let max_bytes =
         BATCH_MAX_BYTES.min(state.watches().reservations.memory.usage().capacity / BATCHES_MIN_COUNT);
     let read =
@@ -287,7 +291,8 @@ async fn read_from(
             Read::Events { events: changes.iter().map(|change| change.event(true)).collect(), up_to, memory }
         }
         Next::Large => {
-            let (span, retained) = (Span::of_revisions(from, from), retain(&state, from));
+            let span = Span::of_revisions(from, from);
+            let retained = retain(&state, from);
             read_if_few(state, recipient, LargeRevision { watched, span, retained }).await?
         }
         Next::Compacted => Read::Compacted,

@@ -47,10 +47,12 @@ pub(super) async fn read_history<T: Send + 'static>(
 ) -> Result<(T, ReplyShare), StateError> {
     let state = state.clone();
     let mut task = Task::spawn(async move {
-        let (watches, mut reserved) = (state.watches(), None);
+        let watches = state.watches();
+        let mut reserved = None;
         loop {
             let permit = watches.readers.clone().acquire_owned().await.expect("nobody closes the semaphore");
-            let (state, read) = (state.clone(), read.clone());
+            let state = state.clone();
+            let read = read.clone();
             let reading = runtime::blocking(move || {
                 (state.read_tables(|tables| read(&state.watches().history(tables))), permit)
             });

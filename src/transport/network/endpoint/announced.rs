@@ -59,7 +59,8 @@ pub(super) fn on_wildcard(bound: &[SocketAddr], ip: IpAddr) -> Option<SocketAddr
 /// Sorts addresses: first those that members use, then those of the default routes. Otherwise the interfaces take
 /// turns, so that one with many addresses does not displace the others.
 fn rank(usable: &[(SocketAddr, &Address)], seen: &Seen) -> Vec<SocketAddr> {
-    let (mut turns, mut ranked) = (BTreeMap::<_, usize>::new(), Vec::new());
+    let mut turns = BTreeMap::<_, usize>::new();
+    let mut ranked = Vec::new();
     for (addr, own) in usable {
         let turn = turns.entry((&own.interface, addr.is_ipv4())).or_default();
         *turn += 1;

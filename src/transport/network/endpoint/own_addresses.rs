@@ -34,7 +34,8 @@ pub(super) async fn start(
     connections: Connections,
     mut seen: watch::Receiver<Seen>,
 ) -> (watch::Receiver<Vec<SocketAddr>>, AbortOnDropHandle<()>) {
-    let (mut changes, mut connected) = (interfaces::subscribe(), connections.subscribe());
+    let mut changes = interfaces::subscribe();
+    let mut connected = connections.subscribe();
     let bound = endpoint.bound_sockets();
     let (sender, announced) = watch::channel(bound.clone());
     let mut own = OwnAddresses {

@@ -54,8 +54,8 @@ impl Gateway {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let url = format!("http://aspen:{:032x}@{}", rand::random::<u128>(), listener.local_addr()?);
         let url = url.parse().expect("an address makes a URL");
-        let (password, upstream) =
-            (authorization(&url).expect("the URL has credentials"), Arc::new(upstream));
+        let password = authorization(&url).expect("the URL has credentials");
+        let upstream = Arc::new(upstream);
         let _accepting = AbortOnDropHandle::new(tokio::spawn(accept(listener, password, upstream.clone())));
         Ok(Self { url, upstream, _accepting })
     }

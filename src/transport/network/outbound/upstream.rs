@@ -56,7 +56,9 @@ impl Upstream {
     }
 
     async fn race(&self, host: &str, port: u16) -> Option<Box<dyn Stream>> {
-        let (target, step, proxy) = (format!("{host}:{port}"), Step::Proxy { port }, &self.proxy);
+        let target = format!("{host}:{port}");
+        let step = Step::Proxy { port };
+        let proxy = &self.proxy;
         let proxy_failed = Notify::new();
         let try_direct = || async {
             timeout(Duration::from_millis(PROXY_HEAD_START_MS), proxy_failed.notified()).await.ok();

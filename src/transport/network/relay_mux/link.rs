@@ -96,7 +96,9 @@ struct LinkTask {
 impl LinkTask {
     async fn run(mut self, builder: ClientBuilder) {
         let url = self.url.clone();
-        let (mut lost_at, mut has_warned, mut pause_ms) = (Instant::now(), false, RETRY_MIN_MS);
+        let mut lost_at = Instant::now();
+        let mut has_warned = false;
+        let mut pause_ms = RETRY_MIN_MS;
         let mut has_logged_refusal = false;
         loop {
             let limit = Duration::from_millis(RESPONSE_TIMEOUT_MS);

@@ -108,12 +108,14 @@ async fn answer(
     if handlers.tunnels.as_ref()?.service.replica.is_replaced() {
         return None;
     }
-    let (services, metadata) = (&handlers.tunnels.as_ref()?.service, &endpoint.metadata);
+    let services = &handlers.tunnels.as_ref()?.service;
+    let metadata = &endpoint.metadata;
     let caller =
         Machine { key, was_member: endpoint.book.was_member(&key), is_listed: endpoint.book.is_listed(&key) };
     let Ask::Apply(request) = request else { return Some(answers::cluster(services, metadata, caller)) };
     let ApplyRequest { cluster_id, application, own_secret, ticket, position } = *request;
-    let (own_secret, ticket) = (own_secret.hash(), ticket.map(|secret| secret.hash()));
+    let own_secret = own_secret.hash();
+    let ticket = ticket.map(|secret| secret.hash());
     let call = ApplyCall { application, own_secret, ticket, position };
     let mut answer = answers::application(services, metadata, caller, cluster_id, call).await;
     if let Answer::Decided(Decision::Admitted { .. }, members) = &mut answer {

@@ -90,7 +90,8 @@ impl StaticBootstrap {
         raft: &RaftHandle,
         founding: Founding,
     ) -> Result<(), FoundingRefusal> {
-        let (own, endpoint) = (self.founding_view(raft).await, &self.dialer.endpoint);
+        let own = self.founding_view(raft).await;
+        let endpoint = &self.dialer.endpoint;
         let caller = endpoint.book.admitted(&public_key(&connection.remote_id()));
         answers::agree(&own, endpoint.metadata.clone(), caller, founding).await
     }

@@ -25,7 +25,8 @@ const TIMEOUT_MIN_ROUND_TRIPS: u32 = 6;
 /// Returns once none of the connections has received anything over the chosen path for `timeout`.
 pub(super) async fn unresponsive(timeout: Duration, connections: impl Fn() -> Vec<Connection>) {
     let interval = timeout / CHECKS_COUNT;
-    let (mut before, mut quiet_checks) = (received(&connections()), 0);
+    let mut before = received(&connections());
+    let mut quiet_checks = 0;
     loop {
         tokio::time::sleep(interval).await;
         let connections = connections();

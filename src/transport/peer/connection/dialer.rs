@@ -308,7 +308,9 @@ impl Dialer {
 
     /// Records that a hello or its answer was refused, and returns the error for the dial.
     async fn take_refusal(&self, key: PublicKey, target: NodeId, refusal: &Refusal) -> LinkError {
-        let (guard, own, reason) = (self.guard(), self.node_id(), refusal.to_string());
+        let guard = self.guard();
+        let own = self.node_id();
+        let reason = refusal.to_string();
         match *refusal {
             // This refusal names no cluster, so it proves nothing about this node's data directory if that has a log.
             Refusal::OtherIncarnation { node_id }

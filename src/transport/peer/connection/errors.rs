@@ -155,7 +155,8 @@ impl Failures {
             return;
         };
         let kind = error.kind();
-        let (mut since, mut logged) = (Instant::now(), BTreeSet::new());
+        let mut since = Instant::now();
+        let mut logged = BTreeSet::new();
         if let Some(before) = before {
             if before.last.is_lost() == error.is_lost() {
                 since = before.since;

@@ -61,8 +61,8 @@ impl Hellos {
 
     /// What the guard needs to know about a key whose owner has introduced itself since `began`.
     pub(super) fn caller(&self, key: PublicKey, began: Instant) -> Caller {
-        let (admitted, is_connected) =
-            (self.endpoint.book.admitted(&key), !self.links.connections_of(key).is_empty());
+        let admitted = self.endpoint.book.admitted(&key);
+        let is_connected = !self.links.connections_of(key).is_empty();
         Caller { key, admitted, is_connected, began }
     }
 
@@ -94,8 +94,8 @@ impl Hellos {
         }
         let Hello { node_id, target, cluster_id, info, process, boots, testimony } = hello;
         self.endpoint.book.note_running(node_id, &key);
-        let (guard, other) =
-            (self.guard.wait().await, Introduction { node_id, cluster_id, process, boots, testimony });
+        let guard = self.guard.wait().await;
+        let other = Introduction { node_id, cluster_id, process, boots, testimony };
         let response = guard
             .greet(self.caller(key, began), &other)
             .await
@@ -119,7 +119,9 @@ impl Hellos {
 
     /// Converts the guard's reason into a refusal that the release of the `other` node can decode.
     fn refusal(&self, reason: Reason, other: &Introduction) -> Refusal {
-        let (own, node_id, supports) = (self.endpoint.node_id(), other.node_id, other.process.supports);
+        let own = self.endpoint.node_id();
+        let node_id = other.node_id;
+        let supports = other.process.supports;
         let apart = |text: String| match supports >= ClusterVersion::FIFTH {
             true => Refusal::Apart(text),
             false => Refusal::NotNoted(text),

@@ -77,7 +77,8 @@ struct Sample {
 
 impl Sample {
     fn of(connection: &Connection) -> Self {
-        let (stats, path) = (connection.stats(), observe(connection).map(|(addr, _)| addr));
+        let stats = connection.stats();
+        let path = observe(connection).map(|(addr, _)| addr);
         Self {
             id: connection.stable_id(),
             path,

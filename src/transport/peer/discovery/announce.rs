@@ -55,7 +55,8 @@ impl Announcer {
             let mut changes = self.dialer.endpoint.book.changes();
             let mut ticks = aspen_raft::ticks::every(Duration::from_millis(LOST_CHECK_INTERVAL_MS));
             let mut announcers: BTreeMap<NodeId, AbortOnDropHandle<()>> = BTreeMap::new();
-            let (mut trouble, mut unseen) = (None, LogThrottle::default());
+            let mut trouble = None;
+            let mut unseen = LogThrottle::default();
             let mut pause = Duration::ZERO;
             loop {
                 let known: Vec<NodeId> =

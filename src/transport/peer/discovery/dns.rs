@@ -49,8 +49,10 @@ pub fn resolve_host_names(dialer: Dialer) -> BoxFuture<'static, ()> {
 }
 
 async fn keep_resolved(dialer: Dialer, key: PublicKey, name: HostName) {
-    let (mut running, mut known) = (None, Vec::new());
-    let (mut has_failed, mut pause_ms) = (false, RETRY_MIN_MS);
+    let mut running = None;
+    let mut known = Vec::new();
+    let mut has_failed = false;
+    let mut pause_ms = RETRY_MIN_MS;
     loop {
         let resolved = resolve(&name, &mut running).await;
         let cause = resolved.as_ref().err().map(|error| Cause::name(&name.host, &error.to_string()));

@@ -109,7 +109,8 @@ impl Gossip {
         // This node may have to dial the member, which then dials the new node.
         let limit = 2 * self.dialer.endpoint.timeouts.connect + self.dialer.endpoint.timeouts.rpc;
         let sent = others.map(|node_id| async move {
-            let (member, request) = (self.dialer.callee(node_id), GossipTo(newcomer.clone()));
+            let member = self.dialer.callee(node_id);
+            let request = GossipTo(newcomer.clone());
             call(member, limit, |client| async move { client.rpc(request).await }).await.unwrap_or(false)
         });
         sent.collect::<FuturesUnordered<_>>().any(async |sent| sent).await
@@ -133,8 +134,8 @@ impl Gossip {
     /// Sends the membership to a node that is about to be added. It may know only this leader, and must admit the next one
     /// if this one dies before the log has arrived.
     pub(crate) async fn send_members(&self, connection: Connection) {
-        let (mut members, own) =
-            (self.dialer.endpoint.book.logged_members(), self.dialer.endpoint.own_peer());
+        let mut members = self.dialer.endpoint.book.logged_members();
+        let own = self.dialer.endpoint.own_peer();
         members.nodes.insert(own.node_id, own.info);
         // If this fails, the node still learns the members from the log.
         report_members(&connection, self.dialer.endpoint.timeouts.rpc, members).await;

@@ -59,7 +59,8 @@ pub fn report_observed_addresses(dialer: Dialer) -> BoxFuture<'static, ()> {
 }
 
 async fn keep_reporting(dialer: Dialer, node_id: NodeId) {
-    let (mut before, mut sent) = (None, None::<Sent>);
+    let mut before = None;
+    let mut sent = None::<Sent>;
     loop {
         aspen_raft::ticks::pause(Duration::from_millis(CHECK_INTERVAL_MS)).await;
         let Some(key) = dialer.book().lookup(node_id).map(|peer| peer.info.public_key) else { continue };
@@ -87,7 +88,8 @@ async fn keep_reporting(dialer: Dialer, node_id: NodeId) {
         });
         if is_due {
             let limit = dialer.endpoint.timeouts.connect + dialer.endpoint.timeouts.rpc;
-            let (member, report) = (dialer.callee(node_id), ReportObservedAddress(addr));
+            let member = dialer.callee(node_id);
+            let report = ReportObservedAddress(addr);
             if call(member, limit, |client| async move { client.rpc(report).await }).await.is_err() {
                 tracing::debug!(peer = %node_id, "node {node_id} did not acknowledge that it is seen at {addr}");
             }

@@ -33,8 +33,10 @@ const SHOW_PAUSE: Duration = Duration::from_secs(2);
 /// Gets a voucher from each member after each change of the membership. Runs until it is dropped.
 pub fn collect(dialer: Dialer) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let (mut changes, metadata) = (dialer.book().changes(), &dialer.endpoint.metadata);
-        let (mut collection, mut failures) = (Collection::default(), LogThrottle::default());
+        let mut changes = dialer.book().changes();
+        let metadata = &dialer.endpoint.metadata;
+        let mut collection = Collection::default();
+        let mut failures = LogThrottle::default();
         let mut received = metadata.vouchers();
         let connected = |node_id, key| {
             dialer.version_supported_by(node_id).filter(|_| !dialer.links.connections_of(key).is_empty())

@@ -157,7 +157,8 @@ impl Forwarding {
         until: Instant,
     ) -> Result<ForwardAnswer, ForwardError> {
         let connection = self.forward_connection(leader, ConnectionClass::Data, until).await?;
-        let (request, limit) = (Forwarded(request), until.saturating_duration_since(Instant::now()));
+        let request = Forwarded(request);
+        let limit = until.saturating_duration_since(Instant::now());
         let answer =
             call(Callee::Connected(&connection), limit, |client| async move { client.rpc(request).await });
         answer.await.map_err(|error| match error {

@@ -102,7 +102,8 @@ impl PeerClient {
             Ok(answer) => answer.map_err(|reason| broken(&reason)),
             Err(CallError::NotSent(reason) | CallError::Interrupted(reason)) => Err(broken(&reason)),
             Err(CallError::TimedOut(_)) => {
-                let (kind, within_ms) = (rpc.name(), option.soft_ttl().as_millis());
+                let kind = rpc.name();
+                let within_ms = option.soft_ttl().as_millis();
                 let reason = format!("no answer to a {kind} within {within_ms} ms");
                 Err(RpcError::Unreachable(Unreachable::from_string(reason)))
             }
@@ -179,7 +180,8 @@ impl AppendPipe {
     async fn next(&mut self) -> Option<Result<AppendResult, RpcError>> {
         // This future is kept across the loop, because a message that is half read cannot be read again.
         let mut result = std::pin::pin!(self.results.recv());
-        let (began, period) = (Instant::now(), self.stall.min(IDLE) / CHECKS_PER_TIMEOUT);
+        let began = Instant::now();
+        let period = self.stall.min(IDLE) / CHECKS_PER_TIMEOUT;
         // An immediate first tick would wake the thread again after each answer.
         let mut check = tokio::time::interval_at(began + period, period);
         // The stall timer starts when a check first finds an unanswered request.

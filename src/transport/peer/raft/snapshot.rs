@@ -221,7 +221,9 @@ impl Transfer<'_> {
         length: Length,
         chunks: mpsc::Sender<Bytes>,
     ) -> Result<(), String> {
-        let (target, data, bytes) = (self.target, &self.snapshot.snapshot, length.max_bytes());
+        let target = self.target;
+        let data = &self.snapshot.snapshot;
+        let bytes = length.max_bytes();
         tracing::info!(peer = %target, offset, bytes, "sending a snapshot of {length} to node {target}");
         let mut file = self.reader().throttled_chunks(data.clone(), offset);
         let unreadable = |reason| format!("{UNREADABLE}: {reason}");

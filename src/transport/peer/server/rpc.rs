@@ -87,7 +87,9 @@ impl RpcServer {
         mut recv: RecvStream,
         handlers: Handlers,
     ) -> Result<(), StreamError> {
-        let (raft, guard, key) = (&handlers.raft, self.dialer.guard(), public_key(&connection.remote_id()));
+        let raft = &handlers.raft;
+        let guard = self.dialer.guard();
+        let key = public_key(&connection.remote_id());
         let request: RaftRpcProtocol = read_first(&mut recv).await?;
         if let RaftRpcProtocol::ForwardMany(_) = request {
             return forward::serve(send, recv, &*handlers.forward).await;

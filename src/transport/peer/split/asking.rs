@@ -50,7 +50,9 @@ impl SplitWatch {
     /// Asks the members that are not connected, round after round. It asks all known members at the start, and after a
     /// decision has changed.
     pub(super) async fn keep_asking(&self) {
-        let (guard, replica, mut sent) = (self.inputs.dialer.guard(), &self.inputs.replica, None);
+        let guard = self.inputs.dialer.guard();
+        let replica = &self.inputs.replica;
+        let mut sent = None;
         loop {
             let is_outside = replica.findings.first_of(WAITS_TO_JOIN).is_some();
             let interval = if is_outside { OUTSIDE_ROUND_INTERVAL } else { ROUND_INTERVAL };
@@ -129,7 +131,8 @@ impl SplitWatch {
 
     /// Asks one node, and returns whether it answered with a testimony. Returns `None` if the node was not reached.
     async fn ask(&self, callee: NodeInfo) -> Option<bool> {
-        let (dialer, key) = (&self.inputs.dialer, callee.public_key);
+        let dialer = &self.inputs.dialer;
+        let key = callee.public_key;
         let addr = endpoint_addr(&dialer.endpoint.dialable(&callee))?;
         let connection = connect(&dialer.endpoint.iroh, addr, ALPN_RECOVERY).await.ok()?;
         let Some(notices) = self.notices() else { return Some(false) };
@@ -221,7 +224,8 @@ impl SplitWatch {
 
     /// Returns this node's response to a caller's statement, or `None` for an unknown caller, which gets no answer.
     async fn respond(&self, author: PublicKey, began: Instant, statement: &Statement) -> Option<Response> {
-        let (dialer, book) = (&self.inputs.dialer, self.inputs.dialer.book());
+        let dialer = &self.inputs.dialer;
+        let book = self.inputs.dialer.book();
         let is_trusted = book.admitted(&author).is_some()
             || book.is_listed(&author)
             || self.members().contains_key(&author);
@@ -249,7 +253,8 @@ impl SplitWatch {
 
     /// Acts on the notices of a statement, and returns its author.
     fn take_notices(&self, remote: PublicKey, statement: &Statement) -> Option<PublicKey> {
-        let (author, own) = (statement.author(remote)?, self.inputs.dialer.endpoint.metadata.cluster_id()?);
+        let author = statement.author(remote)?;
+        let own = self.inputs.dialer.endpoint.metadata.cluster_id()?;
         self.step(Event::Stated(author, &statement.notices, own));
         Some(author)
     }

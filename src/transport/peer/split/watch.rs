@@ -127,7 +127,8 @@ impl SplitWatch {
     /// Passes an event to the state machine, and acts on its state.
     pub(super) fn step(&self, event: Event<'_>) {
         let RecoveryWatchInputs { dialer, replica, dir, .. } = &self.inputs;
-        let (guard, mut watch) = (dialer.guard(), self.lock());
+        let guard = dialer.guard();
+        let mut watch = self.lock();
         let own = self.own(&watch);
         if watch.step(&own, event) {
             guard.ask_now();
@@ -173,7 +174,8 @@ impl SplitWatch {
         if !self.inputs.is_on_disk {
             return;
         }
-        let (mut saved, mut failures) = (self.lock().record().clone(), LogThrottle::default());
+        let mut saved = self.lock().record().clone();
+        let mut failures = LogThrottle::default();
         let mut is_last = false;
         while !is_last {
             is_last = timeout(CHECK_INTERVAL, stop.cancelled()).await.is_ok();

@@ -120,8 +120,9 @@ impl Tunnel {
                 self.current.send_replace(Some(member.connection.clone()));
                 self.learn_members(&member, notify);
                 notify(TunnelEvent::Connected(member.node_id));
-                let (endpoint, observed, hello) =
-                    (self.endpoint.clone(), self.observed.clone(), self.hello());
+                let endpoint = self.endpoint.clone();
+                let observed = self.observed.clone();
+                let hello = self.hello();
                 let trouble = tokio::select! {
                     trouble = self.await_trouble(&member, addresses, notify) => trouble,
                     never = Box::pin(nat::learn_addresses(&endpoint, &observed, &member, &hello)) => match never {},
@@ -274,7 +275,8 @@ impl Tunnel {
             sleep(DIAL_STAGGER * turn).await;
             (peer.node_id, Member::dial(&self.endpoint, peer, hello).await)
         });
-        let (mut dials, mut without_leader) = (dials.collect::<FuturesUnordered<_>>(), None);
+        let mut dials = dials.collect::<FuturesUnordered<_>>();
+        let mut without_leader = None;
         loop {
             // An election can end long before the dial to the dead leader does.
             let elected = OptionFuture::from(without_leader.as_ref().map(recovery));

@@ -103,7 +103,8 @@ async fn run<Q: RpcMessage + Payload, A: RpcMessage>(
     opened: impl Future<Output = Result<Opened<Q, A>, String>>,
     mut queue: mpsc::Receiver<Queued<Q, A>>,
 ) {
-    let (waiting, mut taken) = (Waiting(Mutex::default()), Vec::new());
+    let waiting = Waiting(Mutex::default());
+    let mut taken = Vec::new();
     let reason = match opened.await {
         Ok((requests, answers)) => tokio::select! {
             reason = send_all(&mut queue, &mut taken, &requests, &waiting) => reason,

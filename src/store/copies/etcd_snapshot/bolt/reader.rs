@@ -138,7 +138,8 @@ impl<R: Read + Seek> Database<R> {
                 cursor.path.pop();
                 continue;
             }
-            let (element, at) = (level.elements.split_to(ELEMENT_BYTES), level.offset);
+            let element = level.elements.split_to(ELEMENT_BYTES);
+            let at = level.offset;
             level.offset += ELEMENT_BYTES as u64;
             if !level.is_leaf {
                 self.descend(cursor, Node::Page(u64_at(&element, 8)))?;
@@ -193,7 +194,8 @@ impl<R: Read + Seek> Database<R> {
             }
             _ => return Err(invalid()),
         };
-        let (offset, table_bytes) = (start + HEADER_BYTES as u64, usize::from(header.count) * ELEMENT_BYTES);
+        let offset = start + HEADER_BYTES as u64;
+        let table_bytes = usize::from(header.count) * ELEMENT_BYTES;
         let unused = offset + table_bytes as u64..start + length;
         let is_node = header.kind == LEAF || header.kind == BRANCH && header.count > 0;
         if !is_node || unused.start > unused.end || cursor.path.len() == DEPTH_MAX_COUNT {

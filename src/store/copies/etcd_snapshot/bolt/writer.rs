@@ -106,7 +106,8 @@ impl<W: Write> Database<W> {
 
     /// Writes a tree node, padded to whole pages, and returns the number of its first page.
     fn write_node(&mut self, kind: u16, node: &Node) -> io::Result<u64> {
-        let (page, page_bytes) = (self.next_page, self.page_bytes as usize);
+        let page = self.next_page;
+        let page_bytes = self.page_bytes as usize;
         let pages = node.bytes().div_ceil(page_bytes);
         let count = u16::try_from(node.elements.len()).expect("a node of a few pages has few elements");
         let overflow = u32::try_from(pages - 1).expect("a node is shorter than 4 GiB");
@@ -189,7 +190,8 @@ impl<'d, W: Write> Tree<'d, W> {
         if level == self.orphans.len() {
             self.orphans.push(Vec::new());
         }
-        let (orphans, fanout) = (&mut self.orphans[level], self.database.page_bytes as usize / CHILD_BYTES);
+        let orphans = &mut self.orphans[level];
+        let fanout = self.database.page_bytes as usize / CHILD_BYTES;
         orphans.push(child);
         // Two children are held back, so that the last branch of the level has at least two.
         if orphans.len() < fanout + 2 {

@@ -52,7 +52,8 @@ pub struct Caller {
 impl Caller {
     /// Calls from the endpoint of a node.
     pub fn new(endpoint: &NodeEndpoint, secret: ClusterSecret) -> Self {
-        let (bind_addr, connect_timeout) = (endpoint.reach.bind_addr, endpoint.timeouts.connect);
+        let bind_addr = endpoint.reach.bind_addr;
+        let connect_timeout = endpoint.timeouts.connect;
         Self { iroh: endpoint.iroh.clone(), bind_addr, connect_timeout, secret }
     }
 
@@ -78,7 +79,8 @@ impl Caller {
                     self.bind_addr
                 ));
             }
-            let (mut nodes, mut failures) = (Vec::<NodeInfo>::new(), Vec::new());
+            let mut nodes = Vec::<NodeInfo>::new();
+            let mut failures = Vec::new();
             for (addr, scanned) in scan_all(addresses.clone(), self.connect_timeout).await {
                 match scanned {
                     Err(reason) => failures.push(format!("UDP {addr}: {reason}")),

@@ -46,7 +46,8 @@ impl NameServer {
             connection.close(VarInt::from_u32(0), b"no valid request");
             return false;
         };
-        let (key, binding) = (public_key(&connection.remote_id()), Binding::of(connection));
+        let key = public_key(&connection.remote_id());
+        let binding = Binding::of(connection);
         if !self.secret.accepts(&request.proof, Role::Caller, &binding) {
             connection.close(VarInt::from_u32(WRONG_SECRET), SECRET_DIFFERS.as_bytes());
             let due =

@@ -177,7 +177,8 @@ pub(crate) async fn receive_chunks<F: Future<Output = io::Result<()>>>(
     incoming: &mut IncomingSnapshot,
     build: impl Fn(u64) -> F,
 ) -> Result<(), String> {
-    let (mut chunks, len) = (std::pin::pin!(chunks), length.max_bytes());
+    let mut chunks = std::pin::pin!(chunks);
+    let len = length.max_bytes();
     while let Some(chunk) = chunks.try_next().await? {
         if chunk.is_empty() {
             match length {
