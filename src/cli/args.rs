@@ -91,7 +91,7 @@ pub struct Globals {
     #[arg(long, global = true, value_name = "FILE", value_parser = home_path())]
     pub password_file: Option<PathBuf>,
 
-    /// The user with the password, once that has been read.
+    /// The user's name and password, set once the password has been read.
     #[arg(skip)]
     pub(crate) login: Option<Login>,
 
@@ -143,7 +143,7 @@ impl Globals {
         TlsFiles { authorities: self.ca_cert.clone(), identity }
     }
 
-    /// The node on this machine, unless `--addr` names anything else.
+    /// Returns the node on this machine, unless `--addr` names another node or several addresses.
     pub(super) fn local_node(&self) -> Option<LocalNode> {
         match &self.addr[..] {
             [] => Some(LocalNode::find()),
@@ -152,9 +152,10 @@ impl Globals {
         }
     }
 
-    /// Where members listen, as was said or by default.
+    /// Returns the addresses from `--addr`, or by default that of the local node.
     pub(super) fn addresses(&self) -> Vec<Address> {
-        // The settings also supply the `https://` that the address of a local node lacks.
+        // If `--addr` names a local node with TLS but omits `https://`, the address also comes from the node's
+        // settings.
         let lacks_tls = |node: &LocalNode| self.addr.iter().all(|given| node.has_tls() && !given.has_tls());
         let Some(node) = self.local_node().filter(lacks_tls) else { return self.addr.clone() };
         match node.socket_instead_of_port() {
@@ -164,7 +165,7 @@ impl Globals {
         }
     }
 
-    /// Opens connections to those addresses.
+    /// Returns the connector that opens connections to [`Self::addresses`].
     pub(super) fn connector(&self) -> Result<Connector, BuildError> {
         Ok(match self.pinned_certificate() {
             Some(certificate) => Connector::pinned(&self.tls_files(), &certificate)?,
@@ -172,7 +173,7 @@ impl Globals {
         })
     }
 
-    /// The same flags for just one of those addresses.
+    /// Returns a copy of these flags in which `--addr` keeps only `address`.
     pub(super) fn only(&self, address: &Address) -> Self {
         Self { addr: self.addr.iter().filter(|given| *given == address).cloned().collect(), ..self.clone() }
     }
@@ -332,7 +333,7 @@ pub enum Command {
 }
 
 impl Command {
-    /// Whether it acts as a user, if one is named. The others must not ask for a password.
+    /// Whether the command logs in if a user is named. A command that does not log in must not ask for a password.
     pub(super) fn logs_in(&self) -> bool {
         match self {
             Self::Completion { .. }

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! - A backup has its final name only if all of it was checked and is stored.
-//! - Only then is it reported to the cluster, and only then are older ones deleted.
+//! - Only then is the backup reported to the cluster, and only then are older backups deleted.
 
 mod check;
 mod exposed;
@@ -33,7 +33,7 @@ use super::output::Terminal;
 use super::past;
 use super::signals::Interrupts;
 
-/// A whole backup as JSON.
+/// The summary of a verified backup that `--json` prints.
 #[derive(Serialize)]
 struct BackupSummary<'a> {
     file: &'a Path,
@@ -87,14 +87,15 @@ pub(super) async fn run(
         true => {
             aspen_backup::abandoned::remove(&destination).await;
             let body = begin(client, format, None).await?;
-            // The response has named the cluster.
+            // The client has learned the cluster ID from the response.
             let cluster_id = client.cluster_id().ok_or(StorageError::NoCluster)?;
             (destination.join(&Name::format(now_ms(), cluster_id, recipients.any())), Some(body))
         }
         false => (destination, None),
     };
     let mut output = match (&body, args.force) {
-        // A generated name is new, and the node does not wait while a store is asked.
+        // A generated name cannot exist yet. Checking it would keep the node, which has begun to send, waiting for
+        // S3.
         (Some(_), _) => destination.create_unchecked()?,
         (None, true) => destination.replace()?,
         (None, false) => destination.create().await?,
@@ -112,11 +113,11 @@ pub(super) async fn run(
         }
     };
     let path = destination.path();
-    // A closed output must not keep the cluster from learning of the backup.
+    // A printing error is returned only at the end, so that the backup is still reported to the cluster.
     let printed = terminal
         .result(&BackupSummary::new(&whole, &path), &format!("{}: {}", path.display(), whole.describe()));
     let printed = printed.and_then(|()| terminal.flush());
-    // An earlier state must not silence the alert for missing backups.
+    // A backup of an earlier revision is not reported, because that would clear the alert for missing backups.
     if at.is_some() {
         return printed.map(|()| Exit::Done);
     }
@@ -148,7 +149,8 @@ async fn begin(
     if at.is_some() { begun.map_err(past::explain) } else { begun }
 }
 
-/// Writes a backup to the standard output. It is not reported as stored, because only the reader knows that.
+/// Writes a backup to the standard output. The backup is not reported to the cluster, because only the pipe's reader
+/// knows whether it was stored.
 async fn pipe(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
@@ -170,7 +172,8 @@ async fn pipe(
     Ok(Exit::Done)
 }
 
-/// Waits for a signal that ends an upload, whose parts would otherwise stay in the store.
+/// Waits for SIGINT or SIGTERM during an S3 upload, so that the caller can abort the upload and leave no parts in the
+/// store. For a file, it never returns.
 pub(crate) async fn interruption(destination: &Destination) -> CliError {
     if let Destination::File(_) = destination {
         return std::future::pending().await;
@@ -182,7 +185,8 @@ pub(crate) async fn interruption(destination: &Destination) -> CliError {
     StorageError::Interrupted.into()
 }
 
-/// Downloads a backup, and keeps it. `body` is the response, if the backup has begun already.
+/// Downloads a backup into `output`, and gives it its final name. `body` is the response, if the backup has already
+/// begun.
 async fn store(
     client: &KvClient,
     body: Option<BackupBody>,
@@ -200,7 +204,7 @@ async fn store(
     Ok(whole)
 }
 
-/// Reports a stored backup to the cluster, and deletes older ones. Returns how many.
+/// Reports a stored backup to the cluster, and deletes older backups. Returns how many it deleted.
 async fn follow_up(
     client: &KvClient,
     terminal: &mut Terminal<'_>,

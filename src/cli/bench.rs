@@ -1,4 +1,4 @@
-//! `aspen bench`: puts a cluster under load and says what it did.
+//! `aspen bench`: puts a cluster under load, and prints its throughput and latency.
 
 mod iroh;
 
@@ -19,7 +19,7 @@ use super::args::BenchArgs;
 use super::error::{CliError, Exit};
 use super::output::Terminal;
 
-/// Time between two looks at the progress.
+/// Time between two updates of the progress bar.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Puts nodes under load over their HTTP API.
@@ -118,7 +118,7 @@ fn plan(args: &BenchArgs) -> Plan {
     }
 }
 
-/// A bar on the standard error, if a person looks at it, until the handle is dropped.
+/// Shows a progress bar until the returned handle is dropped, if the standard error is a terminal.
 fn follow(
     what: &'static str,
     length: u64,

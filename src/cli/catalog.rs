@@ -1,4 +1,5 @@
-//! Sends the catalog of a backup or an import to a cluster, and says what became of it.
+//! Sends the catalog (users, roles, clients and leases) of a backup or an import to a cluster, and prints what was
+//! added.
 
 use std::time::Duration;
 
@@ -10,18 +11,19 @@ use tokio::time::Instant;
 use crate::error::CliError;
 use crate::output::Terminal;
 
-/// Wait for a new cluster to get its version, which takes a moment after its first election.
+/// Longest wait for a new cluster to get its version, which takes a moment after its first election.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
 const VERSION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Time to tell the cluster that a restore was given up. Without it, the leader aborts the restore once it is idle.
+/// Timeout of the request that aborts a restore. If that request fails, the leader aborts the restore once it is
+/// idle.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Whether a cluster takes catalogs.
+/// Whether a cluster accepts a catalog in a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Support {
     Ready,
-    /// All members support them, but the cluster's version has not risen yet.
+    /// All members support catalogs, but the cluster version has not been raised yet.
     Soon,
     /// A member has an older build, or the backend has no restores.
     Lacking,
@@ -63,13 +65,13 @@ pub(super) async fn send(client: &KvClient, id: RestoreId, catalog: &BackupCatal
     Ok(())
 }
 
-/// Has the cluster throw away what was sent. If it cannot be told, the leader does so later.
+/// Asks the cluster to discard the upload. If the request fails, the leader discards the upload later.
 pub(super) async fn give_up(client: &KvClient, id: RestoreId) {
     let abort = RestoreStep::abort(Some(id));
     tokio::time::timeout(ABORT_TIMEOUT, client.restore_step(&abort)).await.ok();
 }
 
-/// Says which users, roles and clients were added, and which were not.
+/// Prints how many users, roles and clients were added, and which were skipped.
 pub(super) fn note_users(terminal: &mut Terminal<'_>, report: &RestoreReportForm) {
     let added =
         [(report.added_users, "user"), (report.added_roles, "role"), (report.added_clients, "client")];

@@ -1,4 +1,4 @@
-//! The cluster and its members.
+//! `aspen status`, `aspen member` and `aspen init`.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -41,7 +41,7 @@ pub(super) async fn status(
         print_summary(terminal, status)?;
         nodes::print_backups(terminal, details.backups)?;
         if overview.nodes.is_empty() {
-            // An older node tells of the members what it knows itself.
+            // A node of an older release returns no reports from the members, only its own member list.
             print_members_below(terminal, status)?;
         } else {
             terminal.line("")?;
@@ -143,7 +143,7 @@ async fn voters_without(client: &KvClient, demoted: &[MemberRef]) -> Result<BTre
     Ok(&voters - &demoted)
 }
 
-/// Takes votes away. A forced change is first tried without force, so that its risk can be printed.
+/// Demotes or removes members. A forced change is first tried without force, so that its risk can be printed.
 async fn reduce(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
@@ -178,7 +178,8 @@ async fn transfer_leader(
     Ok(Exit::Done)
 }
 
-/// The healthy voter of the highest priority, if that is above the leader's and the node can tell.
+/// Returns the healthy voter with the highest priority, if that is above the leader's. Returns `None` if the node
+/// cannot report the priorities.
 async fn preferred_to(client: &KvClient, leader: NodeId) -> Option<NodeId> {
     let members = client.diagnose().await.ok()?.members;
     let voters = members.iter().filter(|member| member.is_healthy && member.role != Role::Learner);
@@ -256,7 +257,7 @@ fn print_membership(terminal: &mut Terminal<'_>, changed: &MembershipChanged) ->
     terminal.line(&format!("learners: {}", ids(&changed.learners)))
 }
 
-/// Refuses to make a cluster of a node that belongs to none where another cluster answered before: the node has
+/// Refuses to bootstrap a node without a cluster if a cluster has answered at its address before. Such a node has
 /// most likely lost its data directory.
 pub(super) async fn refuse_second(client: &KvClient, address: &Address) -> Result<(), CliError> {
     let Some(known) = client.cluster_id() else { return Ok(()) };
@@ -264,7 +265,7 @@ pub(super) async fn refuse_second(client: &KvClient, address: &Address) -> Resul
         ClusterStatus { cluster_id: None, node_id, .. } => {
             Err(CliError::SecondCluster { address: address.clone(), node_id, known })
         }
-        // It refuses to make another one.
+        // A node that already belongs to a cluster refuses `init` by itself.
         _ => Ok(()),
     }
 }
@@ -277,7 +278,8 @@ pub(super) async fn init(
 ) -> Result<Exit, CliError> {
     let status = client.init().await?;
     if let (Some(known), Some(cluster_id)) = (known, status.cluster_id) {
-        // The client may remember another cluster. Without a writable home, nothing is remembered.
+        // This replaces any cluster ID that is remembered for the address. It fails without a writable home, which is
+        // harmless.
         known.note(address, cluster_id).ok();
     }
     if terminal.is_json() {

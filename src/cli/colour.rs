@@ -1,4 +1,4 @@
-//! Colours for people. A pipe, a file and JSON never get any, and no meaning is carried by colour alone.
+//! Colours for terminals. A pipe, a file and JSON never get any, and no meaning is carried by colour alone.
 
 use std::env;
 use std::io::{self, IsTerminal};
@@ -32,12 +32,12 @@ impl Colours {
         Self { stdout, stderr, is_json: false }
     }
 
-    /// Text for the standard output.
+    /// Styles text if the standard output shows colours.
     pub(super) fn out(self, style: Style, text: &str) -> String {
         paint(if self.stdout { style } else { Style::new() }, text)
     }
 
-    /// Text for the standard error.
+    /// Styles text if the standard error shows colours.
     pub(super) fn err(self, style: Style, text: &str) -> String {
         paint(if self.stderr { style } else { Style::new() }, text)
     }

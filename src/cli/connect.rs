@@ -20,7 +20,7 @@ use super::output::Terminal;
 use super::signals::Interrupts;
 use crate::error::connect::ConnectError;
 
-/// Time for the first connection by default. Later ones are tried for ever.
+/// Default timeout of the first connection. Later connections are retried without a limit.
 const FIRST_CONNECTION_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Largest ticket file. It leaves ample space for comments.
@@ -56,7 +56,7 @@ pub(super) async fn run(
                 &serde_json::json!({ "url": url, "node_id": node_id }),
                 &format!("{url} is connected to the cluster through node {node_id}"),
             );
-            // The tunnel goes on without a reader of its output.
+            // The tunnel keeps running even if its output is closed.
             printed.and_then(|()| terminal.flush()).ok();
             aspen_access::notify_socket::send(&[sd_notify::NotifyState::Ready]).ok();
         }
@@ -97,7 +97,7 @@ fn read_ticket(args: &ConnectArgs) -> Result<ClientTicket, ConnectError> {
     Ok(text.parse()?)
 }
 
-/// Makes the directory of a ticket.
+/// Creates the state directory of a ticket, and returns its path.
 fn state_dir(args: &ConnectArgs, ticket: &ClientTicket) -> Result<PathBuf, ConnectError> {
     let name = match (&ticket.secret, &args.key_file) {
         (Some(secret), _) => TicketId::of(&secret.hash()).to_string(),
@@ -112,7 +112,8 @@ fn state_dir(args: &ConnectArgs, ticket: &ClientTicket) -> Result<PathBuf, Conne
     }
 }
 
-/// Reads or makes the key, and locks its file. Two processes with one key would end each other's connections.
+/// Reads or generates the client's key, and locks its file. Two processes with one key would close each other's
+/// connections.
 fn lock_key(args: &ConnectArgs, dir: &Path) -> Result<(Identity, File), ConnectError> {
     let credentials = credentials_dir().filter(|_| args.key_file.is_some());
     let identity = Identity::resolve(dir, args.key_file.as_deref(), credentials.as_deref())?;

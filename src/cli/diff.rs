@@ -1,7 +1,8 @@
 //! Prints the difference between two values, for `--diff`.
 //!
 //! # Invariants
-//! Each line begins with a sign, and is escaped even for a pipe, which often ends in a log. So no value can pass for a key.
+//! Each line begins with a sign, and is escaped even for a pipe, which often ends in a log. So a line of a
+//! value cannot be mistaken for a line that names a key.
 
 use std::time::{Duration, Instant};
 
@@ -19,7 +20,7 @@ const CONTEXT_COUNT: usize = 3;
 /// After this time, the rest of a difference is shown as removed and added. It stays correct, but is not the shortest.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A key that is absent on one side has no value there.
+/// Prints the difference between two values. `None` means that the key does not exist on that side.
 pub(crate) fn print(
     terminal: &mut Terminal<'_>,
     old: Option<&[u8]>,
@@ -53,7 +54,8 @@ fn rows(old: Option<&[u8]>, new: Option<&[u8]>) -> Vec<(Style, String)> {
     rows
 }
 
-/// A binary value is one line. Text that ends with a line feed has an empty last line, so that the line feed shows.
+/// Splits a value into lines. A binary value is one line. Text that ends with a line feed gets an empty last line, so
+/// that the line feed shows in the difference.
 fn lines(value: &[u8]) -> Vec<&[u8]> {
     if str::from_utf8(value).is_ok() { value.split(|byte| *byte == b'\n').collect() } else { vec![value] }
 }

@@ -23,7 +23,7 @@ use crate::kv::{bytes, read_input};
 use crate::output::{Terminal, readable};
 use crate::password::SHELL_VARIABLE;
 
-/// Longest end of a key that is taken for a file extension, such as `properties`.
+/// Longest suffix of a key that is used as a file extension, such as `properties`.
 const EXTENSION_BYTES: usize = 16;
 
 pub(super) async fn run(
@@ -55,7 +55,7 @@ pub(super) async fn run(
     Ok(Exit::Done)
 }
 
-/// The directory is private, so that the editor's swap and backup files are too.
+/// Writes the value to a file in a new private directory, which keeps the editor's swap and backup files private too.
 fn write_draft(old: &KeyValue) -> io::Result<(TempDir, PathBuf)> {
     let dir = tempfile::Builder::new()
         .prefix("aspen-edit-")
@@ -69,7 +69,7 @@ fn write_draft(old: &KeyValue) -> io::Result<(TempDir, PathBuf)> {
     Ok((dir, path))
 }
 
-/// Returns the revision of the write, unless the text is unchanged.
+/// Runs the editor, and stores the result. Returns the revision of the write, or `None` if the text is unchanged.
 async fn edit(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
@@ -98,7 +98,7 @@ async fn edit(
 async fn run_editor(path: &Path) -> Result<(), CliError> {
     let mut named = ["VISUAL", "EDITOR"].into_iter().filter_map(|name| env::var(name).ok());
     let editor = named.find(|editor| !editor.trim().is_empty()).unwrap_or_else(|| "vi".to_owned());
-    // These keys are meant for the editor.
+    // Ctrl-C and Ctrl-\ are meant for the editor, and must not end this process.
     let _caught = (signal(SignalKind::interrupt())?, signal(SignalKind::quit())?);
     // As in git, the variable is a shell command, such as `code --wait`.
     let script = format!("trap : INT QUIT; {editor} \"$1\"");
@@ -121,7 +121,8 @@ fn read_draft(terminal: &mut Terminal<'_>, old: &KeyValue, path: &Path) -> Resul
     Ok(without_additions(&old.value, &saved).to_vec())
 }
 
-/// Removes what editors add by themselves: a byte order mark, and a last line end. A new text of several lines keeps that.
+/// Removes what editors add by themselves: a byte order mark, and a final line end. A new value of several lines
+/// keeps its final line end.
 fn without_additions<'a>(old: &[u8], saved: &'a [u8]) -> &'a [u8] {
     let mark = "\u{feff}".as_bytes();
     let text = saved.strip_prefix(mark).filter(|_| !old.starts_with(mark)).unwrap_or(saved);

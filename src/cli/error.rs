@@ -1,4 +1,4 @@
-//! How a command ends, and which exit code that is. Scripts rely on the codes: they must stay stable.
+//! The errors of commands, and their exit codes. Scripts rely on the codes: they must stay stable.
 
 pub(crate) mod connect;
 pub(crate) mod edit;
@@ -26,11 +26,11 @@ use self::password::PasswordError;
 use crate::hints::quoted;
 use crate::local_node::LocalNode;
 
-/// The advice about a missing or wrong token. The node's own answer names the header that carries it.
+/// The advice about a missing or wrong token. It replaces the node's advice, which is about an HTTP header.
 const TOKEN_ACTION: &str =
     "pass the file that contains the token with --token-file FILE, or set ASPEN_TOKEN_FILE";
 
-/// The advice about a ticket in the place of a token.
+/// The advice if the token file holds a ticket.
 const TICKET_ACTION: &str = "get a token from `aspen client add NAME --token` on a member. A client ticket opens a tunnel instead, with `aspen connect --ticket-file FILE`";
 
 /// The advice while authentication is on.
@@ -39,7 +39,7 @@ const USER_ACTION: &str = "log in with --user NAME and that user's current passw
 /// How a command ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
-    /// It did what it was asked to.
+    /// The command succeeded.
     Done,
     /// There is no such key, a comparison failed, or the cluster is not fault tolerant.
     NotFound,
@@ -51,7 +51,7 @@ pub enum Exit {
     Refused,
     /// A change may or may not have taken effect.
     OutcomeUnknown,
-    /// The command that was run ended so.
+    /// The exit code of the child command, or 128 plus the number of a signal.
     Command(u8),
 }
 
@@ -104,7 +104,7 @@ pub(super) enum CliError {
     KeyExists { key: String },
     #[error("the lock '{name}' is held by {holder}; the command was not run")]
     LockHeld { name: String, holder: String, action: &'static str },
-    /// A key or value out of bounds.
+    /// A key or a value violates a limit.
     #[error(transparent)]
     Limit(#[from] KvError),
     #[error(transparent)]
@@ -302,12 +302,12 @@ impl CliError {
         self
     }
 
-    /// Whether whoever read the output has gone.
+    /// Whether the reader of the output has closed its pipe.
     pub(super) fn is_closed_pipe(&self) -> bool {
         matches!(self, Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe)
     }
 
-    /// The error in the form of the HTTP API's.
+    /// Returns the error in the format of the HTTP API's errors.
     pub(super) fn body(&self) -> ErrorBody {
         let (code, action) = match self {
             Self::Client(ClientError::Refused { error, outcome_unknown: None, .. }) => {

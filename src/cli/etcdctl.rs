@@ -64,7 +64,8 @@ pub(super) fn hint(arguments: &[OsString]) -> Option<String> {
     Some(lines.join("\n"))
 }
 
-/// Whether `aspen` rejects a command for more than an invalid value, which its own error explains best.
+/// Whether `aspen` rejects the syntax of a command. An invalid value does not count, because clap's error explains
+/// that best.
 fn has_other_syntax(command: &Words) -> bool {
     command.parse::<Cli>().is_err_and(|error| error.kind() != ErrorKind::ValueValidation)
 }

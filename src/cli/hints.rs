@@ -13,7 +13,8 @@ use clap::error::ErrorKind;
 
 use super::args::{Cli, Globals};
 
-/// Commands that messages suggest for another node, another user or no node, so that the user's flags do not apply.
+/// Suggested commands that get none of the user's flags, because they are meant for another node or user, or need no
+/// node.
 const FOR_ELSEWHERE: [&str; 7] = [
     "backup --check",
     "client add",
@@ -24,7 +25,7 @@ const FOR_ELSEWHERE: [&str; 7] = [
     "ticket new",
 ];
 
-/// The arguments of a command. They are displayed as a shell takes them.
+/// The arguments of a command. They are displayed with the quotes that a shell needs.
 #[derive(Clone, Default)]
 pub(super) struct Words(Vec<OsString>);
 
@@ -60,7 +61,7 @@ impl Words {
         &self.0
     }
 
-    /// Parses them as the arguments of `aspen`.
+    /// Parses the words as the arguments of `aspen`.
     pub(super) fn parse<P: Parser>(&self) -> Result<P, clap::Error> {
         P::try_parse_from(iter::once(OsString::from("aspen")).chain(self.0.iter().cloned()))
     }
@@ -95,7 +96,8 @@ impl Reach {
             ("--cert-key", globals.cert_key.clone().map(Into::into)),
         ];
         let given = flags.into_iter().filter_map(|(flag, value)| Some((flag, value?)));
-        // A systemd unit's credentials exist only while it runs, and the reader of its journal has their own.
+        // A systemd unit's credentials exist only while it runs, so a user who copies a command from its journal
+        // cannot use them.
         Self(given.filter(|(_, value)| !value.as_bytes().starts_with(b"/run/credentials/")).collect())
     }
 
@@ -144,8 +146,8 @@ impl Reach {
     }
 }
 
-/// False also for the mere name of a command, for `aspen ticket`, which is run on the node that is to be added, and if
-/// the text that follows says on which node to run it.
+/// Whether a suggested command should get the user's flags. It should not if it is only the name of a command, if it
+/// is `aspen ticket`, which is run on the new node, or if the `following` text says on which node to run it.
 fn is_for_same_cluster(command: &str, following: Option<&&str>) -> bool {
     let names_a_node = command != "init" && following.is_some_and(|text| text.starts_with(" on "));
     if names_a_node || command == "ticket" || FOR_ELSEWHERE.iter().any(|start| command.starts_with(start)) {
@@ -156,7 +158,7 @@ fn is_for_same_cluster(command: &str, following: Option<&&str>) -> bool {
     parsed.err().is_none_or(|error| error.kind() == ErrorKind::ValueValidation)
 }
 
-/// A word as a shell takes it, or a placeholder if a terminal cannot show it unchanged.
+/// Quotes a word for a shell. Returns a placeholder if a terminal cannot show the word unchanged.
 pub(super) fn quoted(word: impl AsRef<OsStr>) -> String {
     suggest::quoted(
         word.as_ref().to_str().filter(|text| !text.contains(needs_escape)).unwrap_or(suggest::PLACEHOLDER),

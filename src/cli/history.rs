@@ -124,7 +124,7 @@ impl Listing<'_, '_> {
 
     fn remark(&mut self, text: &str) {
         if !self.terminal.is_json() {
-            // The last flush of the command reports a failure.
+            // If this flush fails, the command's final flush reports the error.
             self.terminal.flush().ok();
             self.terminal.note(text);
         }

@@ -96,7 +96,7 @@ pub(super) async fn import(
     Ok(Exit::Done)
 }
 
-/// Logs in to the source, and checks that the cluster is another one and has no keys.
+/// Logs in to the source, and checks that the destination cluster is empty and is not the source itself.
 async fn ensure_empty(client: &KvClient, old: &Old<'_>) -> Result<Support, CliError> {
     let first = RangeRequest { limit: 1, keys_only: true, ..KeyRange::all().into() };
     if !client.read(first).await?.range.kvs.is_empty() {
@@ -145,7 +145,7 @@ async fn restore<'c>(
     Ok(Follower::new(old, client, leases, target, revision))
 }
 
-/// An import that only needs its commit.
+/// An import that is completely uploaded, but not committed yet.
 struct Staged {
     revision: u64,
     keys: u64,
@@ -156,7 +156,8 @@ struct Staged {
 }
 
 async fn stage(client: &KvClient, old: &Old<'_>, id: RestoreId) -> Result<Staged, CliError> {
-    // The revision comes first: a lease that is granted while the others are listed then has no key in the copy.
+    // The revision is read before the leases are listed. A lease that is granted too late for the list then has no
+    // key in the copy.
     let revision = old.revision().await?;
     let users = Users::read(old).await?;
     let listed = old.optional(old.lease_ids().await)?.unwrap_or_else(|error| {
@@ -177,7 +178,7 @@ async fn stage(client: &KvClient, old: &Old<'_>, id: RestoreId) -> Result<Staged
         for kv in page {
             let lease = kv.lease.cast_unsigned();
             if lease != 0 && !ttls_s.contains_key(&lease) {
-                // It has probably ended since that revision.
+                // The lease was not listed, probably because it has ended since that revision.
                 ttls_s.insert(lease, old.lease_ttl_s(lease).await?.unwrap_or(TTL_MIN_S));
             }
             let row = BackupRow {

@@ -1,7 +1,7 @@
 //! A command that `aspen lock` or `aspen watch` runs, together with the processes that it starts.
 //!
-//! They are found in `/proc`, by their parents or by a variable that they inherit. A process group
-//! of their own would take the terminal away from them.
+//! These processes are found in `/proc`, by their parents or by an environment variable that they inherit. A process
+//! group of their own would take the terminal away from them.
 
 mod witness;
 
@@ -23,13 +23,14 @@ use crate::signals::Caught;
 /// Longest time that processes get to end by themselves, before they get a stronger signal.
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Pause between two looks at processes that were told to end.
+/// Pause between two checks whether signalled processes have exited.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Rounds of a signal that no process may miss. A process can start another one between being found and getting the signal.
+/// How often a signal is sent if no process may miss it. A process can start another one between being found and
+/// getting the signal.
 const ROUNDS_MAX_COUNT: usize = 10;
 
-/// Time that a busy machine may take until this process learns of a signal.
+/// Longest expected delay, on a busy machine, between the sending of a signal and its handling in this process.
 const CATCH_DELAY_MAX: Duration = Duration::from_millis(250);
 
 /// The unit of a process's start time in `/proc`, on all architectures that Aspen supports.
@@ -42,9 +43,10 @@ pub(super) struct Denied(i32);
 
 pub(super) struct Job {
     child: Child,
-    /// It starts after the command, so a signal that ends it has not come too early for the command.
+    /// The witness starts after the command, so any signal that ends the witness was sent when the command already
+    /// existed.
     witness: Witness,
-    /// The variable with its value, as `/proc` shows it.
+    /// The environment variable that identifies the job's processes, as `NAME=VALUE`.
     mark: String,
     /// The processes that the job had at its last signal. They stay known when their parents end.
     found: Vec<Process>,
@@ -53,8 +55,8 @@ pub(super) struct Job {
 }
 
 impl Job {
-    /// Starts a command, which gets SIGTERM if this process dies. The variable `mark` identifies the job's processes, also
-    /// after their parents have ended.
+    /// Starts a command, which gets SIGTERM if this process dies. The environment variable `marker` identifies the
+    /// job's processes, even after their parents have exited.
     pub(super) fn start(mut command: Command, mark: &str) -> Result<Self, CliError> {
         let job = format!("{}-{}", std::process::id(), aspen_model::clock::now_ms());
         let child = spawn(command.env(mark, &job))
@@ -69,8 +71,8 @@ impl Job {
         })
     }
 
-    /// Waits for the command, and for the processes that it had when a signal came. Any others are daemons that it has started on
-    /// purpose. It can be dropped at any time.
+    /// Waits for the command, and for the processes that the job had when a signal came. Any other processes count as
+    /// daemons that the command started on purpose. This is cancel-safe.
     pub(super) async fn wait(&mut self) -> io::Result<ExitStatus> {
         let status = self.child.wait().await?;
         if status.signal().is_some() && self.command_ended_at.is_none() {
@@ -78,7 +80,8 @@ impl Job {
         }
         let ended_at = *self.command_ended_at.get_or_insert_with(Instant::now);
         while self.found.iter().any(Process::is_running) {
-            // For example, the background steps of a shell script ignore SIGINT.
+            // Processes that outlive the command get SIGTERM. For example, the background steps of a shell script
+            // ignore SIGINT.
             if !self.has_got_sigterm && ended_at.elapsed() >= STOP_TIMEOUT {
                 self.signal(Signal::TERM).ok();
             }
@@ -109,7 +112,8 @@ impl Job {
         for process in self.found.clone() {
             let has_missed_it = Some(process.group) != own_group;
             let is_new = Duration::from_millis(process.start_time * TICK_MS) + CATCH_DELAY_MAX > uptime;
-            // A descendant that may have begun after the signal may be a cleanup.
+            // A descendant that started at about the time of the signal may be cleaning up, so it gets time to finish
+            // first.
             if has_missed_it && is_new && self.child.id() != Some(process.id.cast_unsigned()) {
                 timeout_at(cleanup_until, self.wait()).await.ok();
             }
@@ -136,7 +140,8 @@ impl Job {
 
     /// Sends SIGKILL, SIGSTOP or SIGCONT to all processes, also to those that begin meanwhile.
     pub(super) fn force(&mut self, signal: Signal) -> Result<(), Denied> {
-        // A suspension must not make the end of the job wait for its daemons.
+        // These signals also find the job's daemons. The list is restored, so that `wait` does not wait for them
+        // after a suspension.
         let awaited = self.found.clone();
         let sent = (1..ROUNDS_MAX_COUNT).fold(self.signal(signal), |_, _| self.signal(signal));
         self.found = awaited;
@@ -154,7 +159,7 @@ impl Job {
         }
         self.take_trees(&mut others, &mut visit, |process| Some(process.id) == command);
         self.take_trees(&mut others, &mut visit, |process| known.iter().any(|known| known.is(process)));
-        // These come last, because reading the environment of a process that is stuck can block.
+        // The search by the variable comes last, because reading the environment of a stuck process can block.
         let own_start = Process::read(std::process::id().cast_signed()).map_or(0, |own| own.start_time);
         let mark = self.mark.clone();
         self.take_trees(&mut others, &mut visit, |process| {
@@ -177,7 +182,7 @@ impl Job {
         }
     }
 
-    /// Tells all processes to end, and kills those that still run at the given time.
+    /// Sends SIGTERM to all processes, and kills those that still run at the given time.
     pub(super) async fn end_by(&mut self, at: Instant) -> Result<(), Denied> {
         if !self.has_got_sigterm {
             // A process that cannot be signalled may still end by itself, or by `sudo`, which passes the signal on.
@@ -213,7 +218,7 @@ struct Process {
     id: i32,
     parent: i32,
     group: i32,
-    /// It tells this process from a later one with the same id.
+    /// The start time distinguishes this process from a later one with the same ID.
     start_time: u64,
 }
 

@@ -49,7 +49,8 @@ pub(super) async fn put(
         Ok(_) => Err(CliError::KeyExists { key: readable(&key) }),
         Err(error) => Err(explain_id(error, args.lease.unwrap_or(0)).into()),
     };
-    // A revocation would delete a key that may have been written, and would wait for a cluster that is down.
+    // The new lease is revoked only if the put was refused. Otherwise, revoking could delete a key that was written,
+    // or wait for a cluster that is down.
     let is_refused = |error: &CliError| !matches!(error.exit(), Exit::OutcomeUnknown | Exit::Unavailable);
     if granted.is_some() && result.as_ref().is_err_and(is_refused) {
         client.revoke_lease(lease).await.ok();
@@ -71,7 +72,7 @@ pub(super) async fn del(
     args: DelArgs,
 ) -> Result<Exit, CliError> {
     let range = match args.key.map(bytes) {
-        // As of a variable that is not set.
+        // An empty prefix probably comes from an unset shell variable, and would delete every key.
         Some(prefix) if args.prefix && prefix.is_empty() => return Err(CliError::EmptyPrefix),
         Some(prefix) if args.prefix => KeyRange::prefix(prefix),
         Some(key) => KeyRange::key(key),
@@ -190,7 +191,7 @@ fn print_results(terminal: &mut Terminal<'_>, reply: &Reply) -> Result<(), CliEr
                     terminal.line(&format!("   {}  {}", readable(&kv.key), cell(&kv.value)))?;
                 }
             }
-            // JSON has no way to ask for one.
+            // A transaction in JSON cannot contain a nested transaction.
             Some(Response::ResponseTxn(_)) | None => {}
         }
     }

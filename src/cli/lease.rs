@@ -1,4 +1,4 @@
-//! Leases.
+//! `aspen lease`: grants, renews, shows, lists and revokes leases.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
 //! The command line `aspen`: the client library for people and for scripts.
 //!
 //! Results go to the standard output, as a table or, with `--json`, as JSON; errors go to the standard
-//! error, and the exit code tells their kinds apart. It remembers which cluster answers at an address
-//! ([`KnownClusters`]), so that another one is not taken for it.
+//! error, and the exit code shows the kind of error. `aspen` remembers which cluster answers at each address
+//! ([`KnownClusters`]), so that it notices if another cluster answers there later.
 
 mod access;
 mod args;
@@ -70,13 +70,13 @@ use aspen_client::token::HttpToken;
 use aspen_client::{KnownClusters, KvClient, Login};
 use clap::CommandFactory;
 
-/// Runs one command and says how it went.
+/// Runs one command, prints its results or its error, and returns its exit code.
 pub fn run(
     cli: Cli,
     known: Option<KnownClusters>,
     terminal: Terminal<'_>,
 ) -> Pin<Box<dyn Future<Output = Exit> + '_>> {
-    // Behind a trait, it is compiled with this crate and not with each program.
+    // As a trait object, the future is compiled once in this crate, and not again in each binary.
     Box::pin(run_command(cli, known, terminal))
 }
 
@@ -103,7 +103,7 @@ async fn run_command(mut cli: Cli, known: Option<KnownClusters>, mut terminal: T
         writeln!(terminal.stderr, "{}", serde_json::json!({ "warning": warnings.join("; ") })).ok();
     }
     result.unwrap_or_else(|error| {
-        // A reader that has seen enough is no failure.
+        // It is no failure if a reader such as `head` closes the pipe early.
         if error.is_closed_pipe() {
             return Exit::Done;
         }
@@ -184,7 +184,7 @@ fn client_with(
     if let Some(login) = &globals.login {
         builder = builder.login(login.clone());
     }
-    // A timeout that the user gives is kept to, also where nobody listens.
+    // With `--timeout`, the client retries for that entire time, even if no node is reachable.
     builder = match globals.timeout {
         Some(timeout) => builder.timeout(timeout),
         None if io::stderr().is_terminal() => builder.impatient(),
@@ -271,7 +271,8 @@ async fn dispatch(
             if args.iroh.is_empty() {
                 return bench::over_http(nodes, terminal, args).await;
             }
-            // The default address need not be that of a node under load.
+            // CPU time is measured only with `--addr`, because the default address may not be that of a node under
+            // load.
             let measured = (!globals.addr.is_empty()).then_some(nodes);
             Box::pin(bench::over_iroh(measured, terminal, args)).await
         }

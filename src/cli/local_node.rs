@@ -20,7 +20,7 @@ const SETTINGS_FILE: &str = "/etc/aspen/aspen.toml";
 /// The token that systemd has passed to that unit, from wherever it is kept. Only root can read it.
 const TOKEN_CREDENTIAL: &str = "/run/credentials/aspen.service/http-token";
 
-/// Largest file that a node accepts.
+/// Largest settings file that a node accepts.
 const SETTINGS_MAX_BYTES: u64 = 1024 * 1024;
 
 /// The address of a node without `http_addr`.
@@ -59,7 +59,8 @@ impl LocalNode {
         text.and_then(|text| toml::from_str(&text).ok()).unwrap_or_default()
     }
 
-    /// The file with the node's certificate, if this user can read it. A relative path would name another file here.
+    /// Returns the path of the node's certificate, if this user can read it. A relative path is ignored, because this
+    /// process may have another working directory than the node.
     pub fn certificate(&self) -> Option<PathBuf> {
         self.tls_cert
             .clone()
@@ -121,7 +122,8 @@ impl LocalNode {
     }
 }
 
-/// The kernel sends to an address of this machine from that same address. Connecting a UDP socket shows that, and sends nothing.
+/// Whether an address belongs to this machine. For such a destination, the kernel chooses the same address as the
+/// source. Connecting a UDP socket reveals that choice, and sends nothing.
 fn is_of_this_machine(addr: SocketAddr) -> bool {
     let any: IpAddr =
         if addr.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };

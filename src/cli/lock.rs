@@ -25,10 +25,11 @@ use super::signals::{Caught, Signals};
 /// Time before the possible end of the lease at which a job is killed. Finding its processes takes a moment.
 const KILL_MARGIN: Duration = Duration::from_millis(100);
 
-/// Part of the lease's time to live that the command gets at most. The rest is for renewals: an election takes time.
+/// The command gets at most the lease's time to live divided by this number to stop. The rest is left for renewals,
+/// which may have to wait for an election.
 const STOP_PART_OF_TTL: u32 = 4;
 
-/// Time that a release still gets after a signal. It is enough to pass a silent member, and for an election.
+/// Timeout for releasing a lock after a signal. It is enough to skip an unresponsive member, and for an election.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Time before a job is suspended. A program such as an editor first restores the terminal, and then repeats the signal.
@@ -37,7 +38,7 @@ const SUSPEND_DELAY: Duration = Duration::from_millis(100);
 /// The advice if another client holds the lock.
 const HELD_ACTION: &str = "try again later, or with a longer --wait";
 
-/// The advice if a key that is no lock's is first in the queue.
+/// The advice if the first key in the queue is an ordinary key, and not that of a lock.
 const ORDINARY_KEY_ACTION: &str = "choose a name with no other keys under it: any older key blocks a lock";
 
 /// Runs a command while a lock is held.
@@ -101,7 +102,8 @@ async fn run_locked(
             }
         };
         suspension.suspend();
-        // It is too late for a renewal. The shell has continued the job too, so even its success would not count.
+        // After a long suspension, it is too late to renew the lease. The shell has resumed the job too, possibly
+        // without the lock, so this is an error even if the job has succeeded.
         if Instant::now() + stop_timeout >= held.ends_at() {
             stop(&mut job, held.ends_at(), terminal).await;
             return Err(CliError::SuspendedTooLong { name: readable(&name) });
@@ -118,7 +120,7 @@ async fn run_locked(
     Ok(exit)
 }
 
-/// Ends a job before its lease can end, and says whether that has worked.
+/// Stops a job before its lease can expire, and prints whether that worked.
 async fn stop(job: &mut Job, lease_ends_at: Instant, terminal: &mut Terminal<'_>) {
     terminal.note(&match job.end_by(lease_ends_at - KILL_MARGIN).await {
         Ok(()) => "the command was stopped".to_owned(),
@@ -126,8 +128,8 @@ async fn stop(job: &mut Job, lease_ends_at: Instant, terminal: &mut Terminal<'_>
     });
 }
 
-/// Passes signals on to a job until it has ended, or until it is suspended and this process is to follow. It runs beside the
-/// renewals, so no signal delays those.
+/// Forwards signals to a job. Returns `Break` when the job has exited, and `Continue` when it is suspended and this
+/// process must suspend too. It runs concurrently with the renewals, so no signal delays them.
 async fn attend(
     job: &mut Job,
     signals: &mut Signals,
@@ -160,7 +162,7 @@ async fn attend(
     }
 }
 
-/// What a client queues for.
+/// A request for a lock or for the leadership of an election.
 struct Claim {
     name: Bytes,
     value: Bytes,
@@ -169,7 +171,8 @@ struct Claim {
 }
 
 impl Claim {
-    /// Waits for the name. After a signal it leaves the queue, where its key would otherwise hold the name until it expires.
+    /// Waits until this client holds the name. After a signal, it leaves the queue and returns the signal's exit
+    /// code. A key that stayed in the queue would block the name until its lease expired.
     async fn acquire(
         self,
         client: &KvClient,
@@ -197,7 +200,8 @@ impl Claim {
         Ok(Err(caught.exit()))
     }
 
-    /// Queues for the name, and again whenever an outage has cost the place, until `wait` has passed or `leave` is cancelled.
+    /// Queues for the name until `wait` has passed or `leave` is cancelled. It queues again if its lease expires
+    /// during an outage.
     async fn queue(
         &self,
         client: &KvClient,
@@ -211,7 +215,8 @@ impl Claim {
             Err(error @ ClientError::Refused { .. }) if error.is_unavailable() => None,
             holder => holder?,
         };
-        // Cron would send a mail for each note, so without a terminal there is one only if the wait may never end.
+        // Cron would send a mail for each note, so without a terminal the note is printed only if the wait may never
+        // end.
         if let Some(holder) = holder
             && (terminal.is_interactive || is_ordinary(&holder))
             && !terminal.is_json()
@@ -241,7 +246,8 @@ impl Claim {
     }
 }
 
-/// Whether a key is not that of a lock, which ends in the ID of its lease. Such a key may stay forever, even with a lease.
+/// Whether a key is an ordinary one. A lock's key ends in the ID of its lease. An ordinary key may stay forever, even
+/// if it has a lease.
 fn is_ordinary(key: &KeyValue) -> bool {
     key.lease == 0 || !key.key.ends_with(format!("/{:x}", key.lease).as_bytes())
 }
@@ -257,9 +263,10 @@ fn describe(holder: &KeyValue) -> String {
     }
 }
 
-/// Releases a name. It returns none if it gives up, because a signal has asked this process to end.
+/// Releases a lock or a leadership. Returns `None` if it gives up, which it does [`RELEASE_TIMEOUT`] after a signal.
 async fn release(client: &KvClient, held: Held, signals: &mut Signals) -> Option<Result<(), ClientError>> {
-    // A read leaves a silent member after a second, and the write then follows it.
+    // The read comes first, because it moves on from an unresponsive member after a second. The write then goes to
+    // the member that answered.
     let released = client.get(held.key.clone()).and_then(|_| held.release());
     tokio::select! {
         released = Box::pin(released) => Some(released),
@@ -267,7 +274,7 @@ async fn release(client: &KvClient, held: Held, signals: &mut Signals) -> Option
     }
 }
 
-/// Leads until it is interrupted, or loses the leadership.
+/// Campaigns in an election, and stays leader until the command is interrupted or loses the leadership.
 pub(super) async fn elect(
     client: &KvClient,
     terminal: &mut Terminal<'_>,

@@ -18,7 +18,8 @@ impl<'a> LostMembers<'a> {
     pub(super) fn of(ClusterOverview { status, nodes }: &'a ClusterOverview) -> Option<Self> {
         let view = |node_id| nodes.iter().find(|view| view.node_id == node_id);
         let vitals = view(status.node_id).and_then(|own| own.report.as_ref()?.vitals.as_ref());
-        // A finding that keeps the node out of its cluster is also the detail of its state.
+        // If a finding keeps the node out of its cluster, the detail of the node's status begins with that finding's
+        // message.
         let mut findings = vitals.into_iter().flat_map(|vitals| &vitals.findings);
         let takes_part = !findings.any(|finding| status.detail.starts_with(&finding.message))
             && !matches!(status.state, NodeState::Removed | NodeState::Stopping | NodeState::WaitingForInit);

@@ -40,7 +40,7 @@ fn of_put(args: &PutArgs) -> Warning {
     if args.lease == Some(0) {
         return Some("--lease 0 means no lease, so the key never expires; use --ttl to make it expire");
     }
-    // The parser does not report whether it has seen the separator.
+    // After `--`, the value is meant literally. clap does not report whether it has seen that separator.
     if env::args_os().any(|word| word == "--") {
         return None;
     }

@@ -1,4 +1,4 @@
-//! Single nodes: how each is, and operations on one.
+//! `aspen node`, and the table of nodes in `aspen status`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use super::output::{Terminal, time_of};
 
 pub(super) const NONE: &str = "-";
 
-/// A line for each member, by its own word, or since when there is none.
+/// Prints a row for each member from its own report, or with the time since which it has been unreachable.
 pub(super) fn print_table(terminal: &mut Terminal<'_>, overview: &ClusterOverview) -> Result<(), CliError> {
     let own = overview.nodes.iter().find(|view| view.node_id == overview.status.node_id);
     let paths = own.and_then(|own| own.report.as_ref()).map(|report| report.peers.as_slice());
@@ -64,7 +64,8 @@ pub(super) fn print_table(terminal: &mut Terminal<'_>, overview: &ClusterOvervie
 }
 
 fn reachable_row(status: &ClusterStatus, node_id: NodeId, report: &NodeReport, path: String) -> Vec<String> {
-    // The answering node's status is newer than its report by the time that it waited for the others.
+    // For the queried node, the status is used. It is newer than the node's report, which was made before the wait
+    // for the other members.
     let state = if node_id == status.node_id { status.state } else { report.state };
     vec![
         node_id.to_string(),
@@ -213,7 +214,7 @@ fn disk_state(state: DiskState) -> &'static str {
     if state == DiskState::Well { "healthy" } else { state.as_str() }
 }
 
-/// Says "storage", because a node that keeps its data in memory reports that memory as its disk.
+/// Describes a node's disk. The line says "storage", because an in-memory node reports its memory as its disk.
 pub(super) fn disk_line(disk: &DiskStatus) -> String {
     let mut line = format!("storage {}", disk_state(disk.state));
     if let (Some(free), Some(reserve)) = (disk.free_bytes, disk.reserve_bytes) {
@@ -225,17 +226,19 @@ pub(super) fn disk_line(disk: &DiskStatus) -> String {
     line
 }
 
-/// A member's role in a table. A node that has lost its leader still lists it as such, until another one is elected.
+/// Returns the role that a table shows for a member. A node that has lost its leader still lists that member as the
+/// leader, until another one is elected.
 pub(super) fn shown_role(status: &ClusterStatus, member: &Member) -> Role {
     listed_role(role_in(status.state, member.role))
 }
 
-/// A leader that has lost its quorum leads nobody, although Raft still calls it the leader.
+/// Shows a leader as a follower in the state `no_leader`. Raft still calls it the leader after it has lost its
+/// quorum.
 fn role_in(state: NodeState, role: Role) -> Role {
     if role == Role::Leader && state == NodeState::NoLeader { Role::Follower } else { role }
 }
 
-/// One of three roles, which scripts may rely on: a voter that stands for election leads nobody.
+/// Shows a candidate as a follower, so that scripts see only three roles: leader, follower and learner.
 pub(super) fn listed_role(role: Role) -> Role {
     match role {
         Role::Candidate => Role::Follower,

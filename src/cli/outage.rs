@@ -1,4 +1,4 @@
-//! Keeps a command that runs until it is interrupted going while the cluster does not serve.
+//! Lets long-running commands, such as `aspen watch`, retry through an outage of the cluster.
 
 use std::time::{Duration, Instant};
 
@@ -7,15 +7,16 @@ use aspen_model::ClusterId;
 
 use super::output::Terminal;
 
-/// Pause before the cluster is asked again. It is short beside the shortest lease.
+/// Pause before a retry. It is short compared with the shortest lease.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
-/// Time without a failure after which the next one begins a new outage. In one outage, a call fails at least every 20 s.
+/// A failure counts as a new outage if the previous failure is older than this. During an outage, a call fails at
+/// least every 20 s.
 const OUTAGE_GAP: Duration = Duration::from_secs(60);
 
 /// Decides whether a failed call is made again.
 pub(super) struct Outage {
-    /// A command with `--timeout` ends when that has passed.
+    /// Whether `--timeout` was given. The client has then already retried for that time, so the command fails.
     has_timeout: bool,
     /// What was reported in this outage: each other cluster that has answered, and `None` for any other error.
     reported: Vec<Option<ClusterId>>,
@@ -27,8 +28,8 @@ impl Outage {
         Self { has_timeout: timeout.is_some(), reported: Vec::new(), failed_at: Instant::now() }
     }
 
-    /// Reports an outage once, and each unrelated cluster that answers in it. Then it pauses. It returns an error that
-    /// waiting does not resolve.
+    /// Pauses before a retry. It prints one note for each outage, and one for each unrelated cluster that answers
+    /// during it. Returns the error instead if waiting cannot resolve it, or if `--timeout` was given.
     pub(super) async fn pause(
         &mut self,
         terminal: &mut Terminal<'_>,
@@ -50,7 +51,7 @@ impl Outage {
         Ok(())
     }
 
-    /// Warns that a watch is out of date, long before its call fails with the cause.
+    /// Warns as soon as a watch has lost the cluster. The error with the cause comes much later, when the call fails.
     pub(super) fn warn_of_lost_watch(&self, terminal: &mut Terminal<'_>) {
         if !self.has_timeout && self.reported.is_empty() {
             terminal.note("the watch has lost the cluster, and will resume without a gap");

@@ -29,7 +29,7 @@ pub struct Terminal<'a> {
     pub stdout: &'a mut dyn Write,
     /// Where errors go.
     pub stderr: &'a mut dyn Write,
-    /// Whether a person sees the results at once.
+    /// Whether the standard output is a terminal.
     pub is_interactive: bool,
     /// Which streams show colours.
     pub colours: Colours,
@@ -50,7 +50,7 @@ impl Terminal<'_> {
         self.highlighted(text, (Style::new(), ""), "")
     }
 
-    /// A line of which one part has a colour.
+    /// Prints a line of which the middle part has a colour.
     pub(super) fn highlighted(
         &mut self,
         before: &str,
@@ -65,18 +65,19 @@ impl Terminal<'_> {
         if self.is_interactive { printable::line(text) } else { text.to_owned() }
     }
 
-    /// Something that a person should know, beside the results.
+    /// Prints a note to the standard error, with any passwords hidden.
     pub(super) fn note(&mut self, text: &str) {
         self.note_with_keys(&printable::without_passwords(text));
     }
 
-    /// A note with a command to paste, whose keys must stay as they are even if they look like credentials.
+    /// Prints a note without hiding passwords. It is for a command to paste, whose keys must stay as they are even if
+    /// they look like credentials.
     pub(super) fn note_with_keys(&mut self, text: &str) {
         writeln!(self.stderr, "aspen: {}", printable::line(text)).ok();
     }
 
-    /// The bytes and nothing else, but for a line end where a person's prompt would follow. A terminal gets them escaped
-    /// if it could take them for commands.
+    /// Prints a value. A pipe or a file gets exactly its bytes. A terminal gets control characters escaped, and a
+    /// final line end.
     pub(super) fn bare(&mut self, bytes: &[u8]) -> Result<(), CliError> {
         if !self.is_interactive {
             return Ok(self.stdout.write_all(bytes)?);
@@ -90,7 +91,7 @@ impl Terminal<'_> {
         self.line("")
     }
 
-    /// JSON without a line end.
+    /// Prints JSON without a line end.
     pub(super) fn json_element(&mut self, value: &impl Serialize) -> Result<(), CliError> {
         let text = serde_json::to_string(value).expect("what is printed is JSON");
         let text = if self.is_interactive { printable::json(&text) } else { text };
@@ -119,7 +120,8 @@ impl Terminal<'_> {
         Ok(self.stdout.flush()?)
     }
 
-    /// Says what went wrong. There is nobody left to tell if that fails.
+    /// Prints an error and its advice to the standard error. A failure to print is ignored, because it cannot be
+    /// reported.
     pub(super) fn complain(&mut self, error: &CliError, reach: &Reach) {
         let mut body = error.body();
         let shown = |text: &str| printable::without_passwords_of_arguments(&reach.complete(text));
@@ -135,7 +137,7 @@ impl Terminal<'_> {
     }
 }
 
-/// Something with keys and values in it, as JSON that says how they are encoded.
+/// JSON that contains keys or values, with a field that names their encoding.
 #[derive(Debug, Serialize)]
 pub(super) struct Encoded<T> {
     #[serde(flatten)]
@@ -144,7 +146,7 @@ pub(super) struct Encoded<T> {
 }
 
 impl<T> Encoded<T> {
-    /// As text if that can say it, or else in base64.
+    /// Encodes the keys and values as text if all of them are valid UTF-8, and otherwise as base64.
     pub(super) fn new(form: impl Fn(Encoding) -> Result<T, FormError>) -> Result<Self, FormError> {
         match form(Encoding::Utf8) {
             Err(FormError::NotUtf8 { .. }) => {
@@ -175,7 +177,7 @@ pub(super) fn encoded_kv(kv: &KeyValue) -> Result<Leased<Encoded<KeyValueForm>>,
     Ok(Leased::new(form, kv.lease.cast_unsigned()))
 }
 
-/// Bytes as a person can read them, on one line.
+/// Formats bytes as one line of text. They are escaped if they are not UTF-8 or contain control characters.
 pub(super) fn readable(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
         Ok(text) if !text.contains(char::is_control) => text.to_owned(),
@@ -183,7 +185,7 @@ pub(super) fn readable(bytes: &[u8]) -> String {
     }
 }
 
-/// Readable bytes, cut to the width of a table's column.
+/// Like [`readable`], but truncates the text to the width of a table's column.
 pub(super) fn cell(bytes: &[u8]) -> String {
     let text = readable(bytes);
     match text.char_indices().nth(CELL_MAX_CHARS) {
@@ -192,14 +194,14 @@ pub(super) fn cell(bytes: &[u8]) -> String {
     }
 }
 
-/// All of an input, or one byte more than `max_bytes`, which tells that there is too much.
+/// Reads an input up to `max_bytes` and one more byte, so that the caller can detect an input that is too large.
 pub(super) fn read_up_to(input: &mut dyn Read, max_bytes: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     input.take(max_bytes as u64 + 1).read_to_end(&mut bytes)?;
     Ok(bytes)
 }
 
-/// A time of day in UTC, to the second.
+/// Formats a date and time in UTC, to the second.
 pub(super) fn time_of(since_epoch_ms: u64) -> String {
     let time = i64::try_from(since_epoch_ms).ok().and_then(DateTime::<Utc>::from_timestamp_millis);
     time.map_or("-".to_owned(), |time| time.to_rfc3339_opts(SecondsFormat::Secs, true))

@@ -17,7 +17,8 @@ use crate::error::password::PasswordError;
 use crate::kv::read_input;
 use crate::output::Terminal;
 
-/// The variable in which the shell passes its password to its commands. They remove it for the programs that they run.
+/// The environment variable in which the interactive shell passes its password to its commands. A command removes it
+/// before it starts another program.
 pub(super) const SHELL_VARIABLE: &str = "ASPEN_SHELL_PASSWORD";
 
 /// Longest line that a Linux terminal delivers.
@@ -34,7 +35,8 @@ pub(super) fn of_user(globals: &Globals) -> Result<Option<(String, String)>, Cli
         None if globals.password_file.is_some() => return Err(PasswordError::NoUser.into()),
         None => return Ok(None),
     };
-    // The shell has drained a pipe already.
+    // If the password file is a pipe, the interactive shell has already drained it, and passes the password in its
+    // variable.
     let is_readable = |path: &PathBuf| path.is_file() || variable(SHELL_VARIABLE).is_none();
     let password = if let Some(path) = file_of(globals).filter(is_readable) {
         read_file(&path)?
@@ -81,7 +83,7 @@ fn is_supplied(globals: &Globals) -> bool {
     globals.password_file.is_some() || variables.into_iter().any(|name| variable(name).is_some())
 }
 
-/// The password that a user is to get.
+/// Reads a user's new password from a file, the standard input or the terminal.
 pub(super) fn new(terminal: &mut Terminal<'_>, account: &AccountArgs) -> Result<Password, CliError> {
     if (account.name.contains(':') && account.new_password_file.is_none()) || !account.misplaced.is_empty() {
         return Err(PasswordError::InArgument.into());
@@ -133,7 +135,7 @@ fn line_of(bytes: &[u8]) -> Result<String, PasswordError> {
     }
 }
 
-/// The standard input may carry a value, so the prompt uses the terminal itself.
+/// Opens `/dev/tty` for a prompt, because the standard input may carry a value.
 fn open_terminal() -> Option<File> {
     let is_attended = io::stdin().is_terminal() || io::stderr().is_terminal();
     is_attended.then(|| File::options().read(true).write(true).open("/dev/tty").ok())?
@@ -143,7 +145,7 @@ fn ask(tty: &File, prompt: &str) -> Result<String, PasswordError> {
     line_of(&read_unseen(tty, &printable::line(prompt))?)
 }
 
-/// Reads a line without showing it. It is empty after Ctrl-C or Ctrl-D.
+/// Reads a line without echo. The result is empty after Ctrl-C or Ctrl-D.
 fn read_unseen(mut tty: &File, prompt: &str) -> io::Result<Vec<u8>> {
     let usual = tcgetattr(tty)?;
     let mut unseen = usual.clone();

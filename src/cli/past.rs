@@ -21,7 +21,7 @@ pub(crate) async fn revision(
     Ok(Some(Revision(found.map_err(explain)?.revision)))
 }
 
-/// Puts a node's refusal into the terms of the command line.
+/// Rewrites a node's refusal for the command line, with readable times and advice that names its flags.
 pub(crate) fn explain(mut failure: ClientError) -> ClientError {
     let ClientError::Refused { error, .. } = &mut failure else { return failure };
     if let Some(earliest_ms) = error.number("earliest_ms") {

@@ -18,7 +18,8 @@ use crate::output::{Terminal, cell, encoded_kv, readable};
 use crate::past;
 use crate::stored::{Stored, with_backup};
 
-/// Also returns the backup that is read, which can be one file of the given directory.
+/// Opens the keys of a range in the cluster or in `--backup`. Also returns the path of the backup that is read, which
+/// can be one file of the given directory.
 async fn open<'c>(
     client: &'c KvClient,
     terminal: &mut Terminal<'_>,

@@ -1,7 +1,7 @@
 //! `aspen restore`: replaces all keys and leases of a cluster by those of a backup, and adds its users.
 //!
-//! The file is read twice: once to know that it is whole before a byte is sent, and once to send it. What
-//! is sent is staged, and counts only when all of it is there and the cluster has compared the sums.
+//! The file is read twice: once to verify it before a byte is sent, and once to send it. The cluster stages
+//! the upload, and applies it only when it is complete and its checksums match.
 //! With `--prefix`, `--key` or `--match`, [`selected`] puts some keys back instead.
 
 mod plan;
@@ -87,19 +87,18 @@ async fn replace_all(
     Ok(Exit::Done)
 }
 
-/// Begins the restore, and says what it will replace.
+/// Begins the restore, and prints how many keys it will replace.
 async fn begin(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
     whole: &Whole,
     replace: bool,
 ) -> Result<RestoreId, CliError> {
-    let id = RestoreId::random();
-    let revision = whole.header.revision;
-    // First as if nothing may be replaced: the refusal says how much there is.
+    let (id, revision) = (RestoreId::random(), whole.header.revision);
+    // The first attempt forbids replacing keys, because its refusal reports how many keys the cluster has.
     match client.restore_step(&RestoreStep::begin(id, revision, false)).await {
         Ok(_) if !replace => return Ok(id),
-        // Keys may come until the commit.
+        // The cluster is empty now, but `--replace` must also cover keys that are written before the commit.
         Ok(_) => {}
         Err(ClientError::Refused { error, .. }) if error.code == "not_empty" => {
             let number = |name| error.number(name).unwrap_or_default();
@@ -116,7 +115,7 @@ async fn begin(
         }
         Err(error) => return Err(error.into()),
     }
-    // The id must be new, because a begin that comes again changes nothing.
+    // The ID must be new, because the cluster ignores a repeated `begin` with the same ID.
     let id = RestoreId::random();
     client.restore_step(&RestoreStep::begin(id, revision, replace)).await?;
     Ok(id)
@@ -140,7 +139,7 @@ async fn stage(
     }
     let bar = key_bar("restore");
     bar.set_length(checked.keys);
-    // The commit compares the sums with those of the file that was checked.
+    // If the file has changed since it was verified, the commit fails, because it compares the checksums.
     while let Some(part) = reader.next_part()? {
         if let Decoded::Chunk { number, checksum, keys, rows } = part {
             client.restore_step(&RestoreStep::chunk(id, number, checksum, rows)).await?;

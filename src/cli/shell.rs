@@ -37,7 +37,7 @@ use crate::{password, usage};
 
 const PROMPT: &str = "aspen> ";
 
-/// Longest wait for the greeting by default. The client turns to a second member within it if the first is silent.
+/// Default timeout of the greeting's request. It leaves time to try a second member if the first is unresponsive.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(3);
 
 const HELP: &str = "\
@@ -54,7 +54,7 @@ Write spaces as 'a b' or a\\ b, and other bytes as \\n or \\x1b outside quotes."
 pub struct Shell {
     globals: Globals,
     flags: ArgMatches,
-    /// It is asked for once, and passed to each command.
+    /// The user's password, which is read once and passed to each command.
     password: Option<String>,
 }
 
@@ -161,7 +161,8 @@ impl Shell {
                 Ok(ControlFlow::Continue(())) => {}
                 Err(error) => self.complain(terminal, &error),
             }
-            // The prompt would erase output without a line end. A full row of blanks wraps only behind such output.
+            // The prompt would erase output that has no final line end. A full row of spaces wraps to a new line only
+            // after such output.
             let columns = editor.dimensions().map_or(0, |(columns, _)| usize::from(columns));
             write!(terminal.stdout, "{:columns$}\r", "")?;
             terminal.flush()?;
@@ -189,7 +190,8 @@ impl Shell {
                         .envs(password.map(|password| (password::SHELL_VARIABLE, password)))
                         .spawn()
                         .map_err(|source| CliError::Program { program: program.to_owned(), source })?;
-                    // The hint follows the start, so that Ctrl-C works as soon as it is promised.
+                    // The hint is printed after the child has started, so that Ctrl-C already works when the hint
+                    // offers it.
                     if let Some(hint) = command.as_ref().and_then(hint) {
                         let line = terminal.colours.err(FAINT, hint) + "\n";
                         terminal.stderr.write_all(line.as_bytes()).ok();

@@ -14,8 +14,8 @@ use tokio::signal::unix::{self, SignalKind};
 const CAUGHT: [Signal; 7] =
     [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM, Signal::ALARM, Signal::USR1, Signal::USR2];
 
-/// Ctrl-Z, and a read from the terminal in the background. SIGTTOU is not caught, because a write that causes it would be
-/// repeated forever.
+/// The signals that suspend a process: for Ctrl-Z, and for a read from the terminal in the background. SIGTTOU is not
+/// caught, because a write that causes it would be repeated forever.
 const SUSPENDING: [Signal; 2] = [Signal::TSTP, Signal::TTIN];
 
 /// A signal that has arrived.
@@ -43,7 +43,8 @@ impl Caught {
 
     /// Lets a signal that [suspends](Self::suspends) take its usual effect, and returns when this process continues.
     ///
-    /// SIGSTOP would not do: the kernel ignores only these signals if no shell could continue the process, as under `ssh -t`.
+    /// It raises the same signal, and not SIGSTOP. If no shell could resume the process, as under `ssh -t`, the kernel
+    /// ignores these signals, but SIGSTOP would suspend the process permanently.
     #[expect(unsafe_code, reason = "no library restores the default action of a signal for a moment")]
     pub(super) fn suspend(self) {
         let signal = native::Signal::try_from(self.signal.as_raw()).expect("only named signals are caught");
@@ -81,7 +82,7 @@ impl Signals {
         }
     }
 
-    /// Waits for the next signal that would end this process. It can be dropped at any time.
+    /// Waits for the next signal that would end this process. This is cancel-safe.
     pub(super) async fn next(&mut self) -> Caught {
         loop {
             match self.next_of_any_kind().await {
@@ -106,7 +107,7 @@ impl Signals {
     }
 }
 
-/// SIGTERM and SIGINT, which no longer end the process once this is made.
+/// Catches SIGTERM and SIGINT. Once this value is created, they no longer end the process.
 pub(super) struct Interrupts(unix::Signal, unix::Signal);
 
 impl Interrupts {

@@ -21,7 +21,8 @@ use crate::output::{Terminal, time_of};
 pub(crate) struct Stored<'a> {
     pub(crate) path: &'a Path,
     pub(crate) access: Access,
-    /// Without it, durations count back from this machine's time.
+    /// The cluster's current time, if it was read. Otherwise, durations such as `--at 10m` count back from this
+    /// machine's time.
     cluster_time_ms: Option<u64>,
 }
 
@@ -54,7 +55,7 @@ impl<'a> Stored<'a> {
                 let waited_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
                 self.cluster_time_ms = Some(times.now_ms.saturating_sub(waited_ms));
             }
-            // Such a cluster has no time of its own.
+            // This cluster does not record the times of revisions, so this machine's clock is used.
             Err(error)
                 if matches!(error.code(), "unknown_path" | "cluster_version" | "unsupported_by_backend") => {}
             Err(error) => return Err(error.into()),
@@ -93,7 +94,8 @@ impl<'a> Stored<'a> {
         Ok(chain::open(self.path, &self.access, target, part, &mut |note| terminal.note(note))?)
     }
 
-    /// Opens some keys, and verifies the entire backup, so that the caller may print them at once and stop early.
+    /// Opens the selected keys. It verifies the entire backup first, so that the caller may print keys as it reads
+    /// them, and stop early.
     pub(crate) fn verified(
         &self,
         terminal: &mut Terminal<'_>,

@@ -1,4 +1,4 @@
-//! Commands against a fake node, judged by what they print and how they end.
+//! Runs commands against a fake node, and checks their output and their exit codes.
 
 mod locks;
 mod members;
@@ -25,7 +25,8 @@ struct Run {
     stderr: String,
 }
 
-/// Runs a command against a node that answers each (path, body) with what `answer` says.
+/// Runs a command against a fake node. `answer` maps the path and body of each request to a status and a response
+/// body.
 async fn run_on<F>(answer: F, args: &[&str], stdin: &[u8]) -> Run
 where
     F: Fn(&str, &Json) -> (u16, Json) + Clone + Send + Sync + 'static,
@@ -200,7 +201,7 @@ async fn delete_of_more_than_one_write_deletes_goes_on_until_nothing_is_left() {
             return (200, json!({"revision": 8, "kvs": [kv(b"k1", b""), kv(b"k7", b"")], "more": true}));
         }
         let delete = &body["txn"]["success"][0]["delete_range"];
-        // The first part ends behind the last key of the page.
+        // The first partial delete ends just after the last key of the page.
         let deleted = match &delete["end"] {
             end if *end == json!(base64(b"k7\0")) => 10,
             _ if body["session"]["sequence"] == json!(3) => 5,
@@ -545,6 +546,6 @@ async fn clients_of_a_load_share_the_connections_that_they_are_given() {
     let report: Json = serde_json::from_str(&run.stdout).unwrap();
     assert_eq!((&report["clients"], &report["connections"]), (&json!(8), &json!(3)));
     assert!(report["kinds"][0]["operations"].as_u64() > Some(0), "{report}");
-    // Besides the load, the figures of the node are asked for twice.
+    // Besides the load's connections, two more read the node's metrics.
     assert_eq!(accepted.load(Ordering::SeqCst), 3 + 2);
 }

@@ -34,7 +34,8 @@ pub(super) async fn ticket(
 
 async fn new(client: &KvClient, terminal: &mut Terminal<'_>, ttl_s: u64, uses: u32) -> Result<(), CliError> {
     let made = client.new_ticket(ttl_s, uses).await?;
-    // After `aspen ticket new > FILE`, a node accepts the file only if it is private. A log that has other lines stays as it is.
+    // A node accepts a ticket file only if it is private, so the file of `aspen ticket new > FILE` gets mode 0600. A
+    // file that already has content, such as a log, keeps its mode.
     if fs::metadata("/dev/stdout").is_ok_and(|file| file.is_file() && file.len() == 0) {
         rustix::fs::fchmod(io::stdout(), Mode::RUSR | Mode::WUSR).ok();
     }

@@ -13,7 +13,7 @@ use crate::output::{Terminal, readable};
 
 const RATES: [&str; 5] = ["REQUESTS/S", "ERRORS/S", "IN/S", "OUT/S", "WATCHES"];
 
-/// A title, and the cell of a row.
+/// A column's title, and the function that returns its cell for a row.
 type Column = (&'static str, fn(&TopRowForm) -> Option<String>);
 
 const USER: Column = ("USER", |row| row.user.as_ref().map(|user| readable(user.as_bytes())));

@@ -17,7 +17,7 @@ use super::client_of;
 use super::error::{CliError, Exit};
 use super::output::Terminal;
 
-/// A browser that still runs after this time has started. One without a display fails sooner.
+/// A browser counts as started if it still runs after this time. One without a display fails sooner.
 const BROWSER_START_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(
@@ -41,7 +41,8 @@ pub(super) async fn run(
     Ok(Exit::Done)
 }
 
-/// Asks all addresses at once. A member that serves is preferred, but any other can show what is wrong.
+/// Queries all addresses at once, and returns a member that serves. Otherwise it returns any member that responds,
+/// because its console can show what is wrong.
 async fn find_member(client: &KvClient, globals: &Globals) -> Result<Address, CliError> {
     let mut answers = FuturesUnordered::new();
     for address in globals.addresses() {

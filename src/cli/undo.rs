@@ -90,7 +90,8 @@ fn read_chain(
     let part = Part::Keys(&|key| selection.contains(key));
     let source = stored.open(terminal, Some(args.revisions.before().0), None, part)?;
     let before = Rows::of_backup(&source, selection.clone())?;
-    // Another cluster has other changes under the same revisions, and so may this one before a recovery.
+    // The chain must have this cluster's ID. Another cluster, or this one before a recovery, can have other changes
+    // under the same revisions.
     if before.cluster_id != client.cluster_id() {
         return Err(CliError::ForeignChain { path: path.to_owned() });
     }
@@ -100,7 +101,8 @@ fn read_chain(
     Ok((before, changes))
 }
 
-/// Replaces the advice of errors that other commands share, where it names their flags or misses those of an undo.
+/// Replaces the advice of errors that other commands also return, if that advice does not fit the flags of
+/// `aspen undo`.
 fn explain(error: CliError) -> CliError {
     let action = match &error {
         CliError::Client(error) if error.code() == "compacted" => HISTORY_GONE_ACTION,

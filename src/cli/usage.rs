@@ -42,7 +42,7 @@ pub(super) fn print_with_hint(error: &clap::Error, arguments: &[OsString]) {
         .ok();
 }
 
-/// Prints the help or the error, the latter without colours if the arguments ask for JSON.
+/// Prints the help or the error. An error has no colours if the arguments include `--json`.
 fn print(error: &clap::Error, arguments: &[OsString]) {
     let shown = JoinTicket::hide_in(&shown(error, arguments));
     // With colours, clap would also pass on the escape sequences in the values that it quotes.

@@ -102,7 +102,7 @@ pub(super) async fn auth(
     Ok(Exit::Done)
 }
 
-/// The role root may do everything, whatever is stored for it, and need not exist.
+/// Returns a role's permissions. The role root may do everything, whatever is stored for it, and need not exist.
 async fn permissions(client: &KvClient, role: &str) -> Result<Vec<Permission>, CliError> {
     if role != ROOT {
         return Ok(client.permissions_of(role).await?);

@@ -1,6 +1,7 @@
 //! `aspen wait-ready`: polls a node until it is ready.
 //!
-//! A node under systemd answers on a Unix socket with one line: `ready`, or the reason. Any other is asked for `/readyz`.
+//! A node under systemd answers on a Unix socket with one line: `ready`, or why it is not ready. Any other node is
+//! polled at `/readyz`.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -34,10 +35,10 @@ const POLL_INTERVAL_MS: u64 = 200;
 /// Time for one poll. It is longer than a node waits for a read.
 const POLL_TIMEOUT_MS: u64 = 10_000;
 
-/// Time to ask the client port for the reason. The node answers from memory.
+/// Timeout of the request that asks the client port why the node is not ready. The node answers from memory.
 const REASON_TIMEOUT_MS: u64 = 500;
 
-/// Longest answer on the socket. A reason has a sentence for each member at most.
+/// Largest response on the socket. A reason has at most one message for each member.
 const ANSWER_MAX_BYTES: u64 = 64 * 1024;
 
 pub(super) async fn run(

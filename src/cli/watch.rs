@@ -1,4 +1,4 @@
-//! Changes of keys as they come.
+//! `aspen watch`: prints the changes of keys as they happen, or runs a command for them.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -32,8 +32,8 @@ const BURST_MAX: Duration = Duration::from_secs(2);
 /// Time after which `--sync` repeats a command that has failed, if no key changes before.
 const FAILED_RETRY: Duration = Duration::from_secs(5);
 
-/// Time between two reads of the cluster's revision by `--sync`, in which its watch must reach that revision. A member reports
-/// its progress every 5 s.
+/// Time between two reads of the cluster's revision by `--sync`. The watch counts as lagging if it has not reached
+/// one read's revision by the next read. A member reports its progress every 5 s.
 const LAG_MAX: Duration = Duration::from_secs(7);
 
 /// A [`ChangesForm`] with hexadecimal lease IDs.
@@ -63,7 +63,7 @@ impl Line {
     }
 }
 
-/// Tells changes until it is interrupted or fails.
+/// Prints changes, or runs the command for them, until the watch is interrupted or fails.
 pub(super) async fn watch(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
@@ -126,7 +126,7 @@ impl Watcher<'_, '_> {
         let mut watch = self.client.watch(&self.range, from)?;
         loop {
             let changes = match watch.next_reporting(|| self.outage.warn_of_lost_watch(self.terminal)).await {
-                // An address at which no node has ever answered is probably wrong.
+                // The watch retries only if a node has answered before. Otherwise the address is probably wrong.
                 Err(error)
                     if args.initial || watch.has_begun() || matches!(error, ClientError::Refused { .. }) =>
                 {
@@ -239,7 +239,7 @@ impl Watcher<'_, '_> {
 
 /// Reads the cluster's revision after [`LAG_MAX`]. A member that lags gets it from the leader. The watch reports any outage.
 async fn next_reading(client: &KvClient, range: &KeyRange) -> Revision {
-    // A client may be limited to the watched keys.
+    // The request reads a watched key, because the client may have no permission for other keys.
     let request = RangeRequest { keys_only: true, ..RangeRequest::get(range.key.clone()) };
     loop {
         sleep(LAG_MAX).await;

@@ -1,4 +1,4 @@
-//! Arguments of the commands about a cluster as a whole, its nodes, and who may join.
+//! Arguments of the commands that manage the cluster, its nodes and its join tickets.
 
 use std::path::{Path, PathBuf};
 

@@ -7,7 +7,7 @@ use aspen_model::limits;
 
 const DAY_S: u64 = 86_400;
 
-/// How long a command waits or runs.
+/// Parses the time for which a command waits or runs.
 pub(super) fn wait(text: &str) -> Result<Duration, String> {
     let allowed = Duration::from_millis(1)..=Duration::from_secs(DAY_S);
     parse(text).filter(|wait| allowed.contains(wait)).ok_or_else(|| {
@@ -38,7 +38,7 @@ pub(super) fn ticket_ttl_s(text: &str) -> Result<u64, String> {
     })
 }
 
-/// A chain of a week has up to 200,000 files.
+/// Parses `--full-every`. The limit is a week, because a chain of that length already has up to 200,000 files.
 pub(super) fn chain_length(text: &str) -> Result<Duration, String> {
     let allowed = Duration::from_secs(1)..=Duration::from_secs(7 * DAY_S);
     let length = parse(text).filter(|length| allowed.contains(length));

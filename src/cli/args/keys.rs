@@ -1,4 +1,4 @@
-//! Arguments of the commands about keys, and about what holds on to keys: leases, locks and elections.
+//! Arguments of the commands about keys, leases, locks and elections.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -50,7 +50,7 @@ pub struct StateArgs {
 
 /// Arguments that read a backup in place of the cluster.
 #[derive(Debug, Args)]
-// The cluster's keys must not pass for those of a backup.
+// These flags require `--backup`. Without it, the user would read the cluster's keys and take them for a backup's.
 #[command(group = ArgGroup::new("backup_access").multiple(true).requires("backup")
     .args(["identity", "s3_endpoint", "s3_region", "s3_credentials_file", "s3_ca_cert"]))]
 pub struct OfflineArgs {

@@ -1,10 +1,10 @@
-//! A member in an argument.
+//! An argument that names a member.
 
 use std::str::FromStr;
 
 use aspen_model::{NodeId, ParseNodeIdError};
 
-/// A node ID or a name. No name is a number.
+/// A node ID or a member's name. They cannot be confused, because a name is never a number.
 #[derive(Clone, Debug)]
 pub enum MemberRef {
     /// The member with this ID.

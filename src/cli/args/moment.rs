@@ -13,12 +13,12 @@ use super::duration;
 pub enum Moment {
     /// Milliseconds since 1970.
     At(u64),
-    /// So long before now.
+    /// This duration before now.
     Ago(Duration),
 }
 
 impl Moment {
-    /// The start of its second, in milliseconds since 1970.
+    /// Returns the time in milliseconds since 1970, rounded down to a full second.
     pub fn ms(self, now_ms: u64) -> u64 {
         whole_second_ms(match self {
             Self::At(time_ms) => time_ms,
@@ -39,7 +39,7 @@ impl FromStr for Moment {
         }
         match parse_time_ms(text) {
             Some(time_ms) => Ok(Self::At(time_ms)),
-            // A guess could be wrong by hours.
+            // Guessing the zone could make the time wrong by hours.
             None if parse_time_ms(&format!("{text}Z")).is_some() => {
                 Err("the time has no zone: append Z for UTC, or an offset such as +02:00")
             }

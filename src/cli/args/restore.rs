@@ -15,8 +15,8 @@ use super::moment::Moment;
 #[command(group = ArgGroup::new("origin").args(["file", "at", "rev"]).multiple(true))]
 #[command(group = ArgGroup::new("start").args(["at", "rev"]))]
 #[command(group = ArgGroup::new("selection").args(["prefix", "key", "pattern"]).multiple(true).requires("origin"))]
-// clap waives `requires` if the required flag conflicts with a given one, and a full restore would then run. So all flags of
-// a mode have its conflicts.
+// clap ignores `requires` if the required flag conflicts with a given one, and a full restore would then run by
+// mistake. So each mode declares its conflicts for all of its flags, as a group.
 #[command(group = ArgGroup::new("some_keys").multiple(true).requires("selection")
     .args(["prefix", "key", "pattern", "deleted", "until", "until_rev", "grant_leases"])
     .conflicts_with_all(["users", "bump_revision", "abort"]))]
@@ -85,7 +85,7 @@ pub struct RestoreArgs {
 }
 
 impl RestoreArgs {
-    /// What a full restore needs of a chain.
+    /// Returns the part of a chain that a full restore must read.
     pub(crate) fn part(&self) -> Part<'static> {
         if self.users == Some(RestoreUsers::Skip) { Part::Keys(&|_| true) } else { Part::Everything }
     }

@@ -15,7 +15,7 @@ use crate::args::BackupArgs;
 use crate::error::{CliError, Exit};
 use crate::output::Terminal;
 
-/// Checks a backup and says what it is one of.
+/// Verifies a backup or a directory of chains, and prints what it contains.
 pub(crate) fn check(terminal: &mut Terminal<'_>, args: &BackupArgs) -> Result<Exit, CliError> {
     let path = &args.file;
     if chain::is_chain(path) {
@@ -41,11 +41,9 @@ pub(crate) fn check(terminal: &mut Terminal<'_>, args: &BackupArgs) -> Result<Ex
 }
 
 fn check_directory(terminal: &mut Terminal<'_>, args: &BackupArgs) -> Result<Exit, CliError> {
-    let access = args.source.access();
-    let mut chains = Vec::new();
-    let mut singles = Vec::new();
-    let mut printed = Ok(());
-    // A closed output must not hide a fault from the exit code.
+    let (access, mut chains, mut singles, mut printed) =
+        (args.source.access(), Vec::new(), Vec::new(), Ok(()));
+    // The check continues after a printing error, so that the exit code still reports a corrupt backup.
     let mut print = |line: String| {
         if !terminal.is_json() && printed.is_ok() {
             printed = terminal.line(&line);

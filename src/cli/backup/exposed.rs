@@ -1,4 +1,4 @@
-//! Warns of S3 credentials and age identities that others can read. A refusal would stop scheduled backups.
+//! Warns of S3 credentials and age identities that other users can read. Refusing them would stop scheduled backups.
 
 use std::path::{Path, PathBuf};
 

@@ -28,7 +28,7 @@ pub(crate) async fn run(
         return Err(StorageError::FollowWithoutDirectory { path: args.file.clone() }.into());
     }
     let recipients = Recipients::read(&args.recipient, &args.recipients_file)?;
-    // Keys that cannot be combined are refused before the cluster is awaited.
+    // This refuses recipients that cannot be combined, before the command begins to wait for the cluster.
     Encryption::begin(&recipients)?;
     let terminal = RefCell::new(terminal);
     let settings = Settings {
@@ -47,7 +47,7 @@ pub(crate) async fn run(
     Ok(Exit::Done)
 }
 
-/// A closed output must not stop the backups, so its errors are ignored.
+/// Prints a line, and ignores errors, because a closed output must not stop the backups.
 fn print(terminal: &mut Terminal<'_>, line: Line<'_>) {
     match line {
         Line::Note(text) if terminal.is_json() => {

@@ -60,7 +60,7 @@ fn chain_form(chain: &Chain, path: &str, holes: &[Hole]) -> serde_json::Value {
     })
 }
 
-/// The times are rounded inwards, so that `--at` accepts both.
+/// Returns a chain's row. Its start is rounded up and its end down, so that `--at` accepts both times.
 fn chain_row(chain: &Chain, path: String) -> Vec<String> {
     let time = |second: u64| {
         let time = DateTime::from_timestamp(second.cast_signed(), 0).unwrap_or_default();

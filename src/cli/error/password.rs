@@ -1,4 +1,4 @@
-//! Why there is no usable password. No error quotes one.
+//! Why there is no usable password. No error message contains a password.
 
 use std::io;
 

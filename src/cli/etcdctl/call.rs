@@ -169,7 +169,7 @@ impl Call {
         !matches!(self.name, "make-mirror" | "check perf" | "check datascale")
     }
 
-    /// Whether a flag without a value is set.
+    /// Whether a Boolean flag is set.
     pub(super) fn has(&self, name: &str) -> bool {
         self.flags
             .iter()
@@ -216,7 +216,8 @@ pub(super) fn split_flag(word: &OsStr) -> (&str, Option<&OsStr>) {
     (name, parts.next().map(OsStr::from_bytes))
 }
 
-/// A user's name, or a placeholder if it has a colon. The rest may be a password, and the start alone may name another user.
+/// Returns a user's name, or a placeholder if the name has a colon. The text after the colon may be a password, and
+/// the text before it may name another user.
 pub(super) fn without_password(user: &OsStr) -> OsString {
     if user.as_bytes().contains(&b':') { "NAME".into() } else { user.to_owned() }
 }

@@ -22,7 +22,7 @@ const OWN: [&str; 8] = [
 /// The global flags of a command line.
 #[derive(Default)]
 pub(super) struct Connection {
-    /// The values by the names that `aspen` has for them.
+    /// The value of each flag, under the flag's name in `aspen`.
     values: BTreeMap<&'static str, OsString>,
     json: bool,
     /// Whether the addresses were given as `--endpoints`.
@@ -115,7 +115,7 @@ impl Connection {
         let flags =
             Words::default().flag("--timeout", self.values.get("--timeout")).switch("--json", self.json);
         let words = flags.then(command.as_slice());
-        // To clap, the version and the help are errors.
+        // clap also returns `--version` and `--help` as errors, but prints those to the standard output.
         let is_valid = words.parse::<Cli>().err().is_none_or(|error| !error.use_stderr());
         is_valid.then(|| Reach::of(&globals).aspen(&words))
     }
@@ -139,7 +139,7 @@ impl Connection {
         Some(format!("{}{words}", user.unwrap_or_default()))
     }
 
-    /// The flags, completed from the environment.
+    /// Parses the flags, with defaults from the environment.
     fn globals(&self) -> Option<Globals> {
         let mut values = self.values.clone();
         // With a certificate, etcdctl uses TLS also for an endpoint that has no scheme.

@@ -14,7 +14,7 @@ const BACKUPS: &str = "Snapshots are called backups: `aspen backup` saves or ver
 /// The program that does what was typed.
 pub(super) enum Equivalent {
     Aspen(Words),
-    /// The command as it was typed.
+    /// `etcdctl`, with the command as it was typed.
     Etcdctl,
 }
 
@@ -79,7 +79,8 @@ fn keys(call: &Call) -> Translation {
             "`aspen del` deletes one key, or with --prefix all keys that begin with it.",
             Words::of(&["del"]).switch("--prefix", has_prefix).operands(operands),
         ),
-        // A prefix has no end, and no range has a third key. A path is more likely a program than the end of a range.
+        // The words after the key are a program if they cannot be the end of a range: with `--prefix`, or if there
+        // are several. A word that begins with `./` is probably a program too.
         ("watch", [key, program @ ..])
             if call.program.is_empty()
                 && program.first().is_some_and(|name| {
@@ -137,7 +138,7 @@ fn get(call: &Call) -> Translation {
     list("`aspen get` reads one key, and `aspen range` lists several.", bounds, call)
 }
 
-/// The command `range` with one bound. An empty key is no bound.
+/// Builds `aspen range` with one flag that limits its keys. The flag is omitted if the key is empty.
 fn range(flag: &str, key: Option<&OsString>) -> Words {
     Words::of(&["range"]).flag(flag, key.filter(|key| !key.is_empty()))
 }

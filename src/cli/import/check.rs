@@ -49,7 +49,7 @@ fn ensure_storable(kv: &KeyValue, support: Support) -> Result<(), KvError> {
     if bytes > max_bytes { Err(KvError::RequestTooLarge { bytes, max_bytes }) } else { Ok(()) }
 }
 
-/// Checks the members that answer. One that is down takes no part in the import.
+/// Checks the free disk space of each member that responds. A member that is down takes no part in the import.
 async fn ensure_disk_space(client: &KvClient, needed_bytes: u64) -> Result<(), CliError> {
     let overview = match client.overview().await {
         Err(error) if crate::catalog::lacks_rights(&error) => return Ok(()),

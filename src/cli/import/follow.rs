@@ -14,23 +14,25 @@ use super::watch::{Batch, OldWatch};
 use super::{Interrupts, RENUMBERED, plain};
 use crate::error::CliError;
 
-/// Time to copy what is left when the command is interrupted. Programs have stopped by then, so it is little.
+/// Timeout for copying the remaining changes after an interrupt. The applications have stopped by then, so few
+/// changes remain.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Time within which further signals count as the same interrupt.
 const SAME_INTERRUPT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Pause between two comparisons of the leases, of which no watch reports. They also show that the source still answers.
+/// Pause between two comparisons of the source's leases with the copied ones. Watches do not report leases. Each
+/// comparison also shows that the source still responds.
 const LEASE_SYNC_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Attempts to write keys whose leases keep ending here.
+/// Most attempts to write keys whose leases keep expiring in the destination cluster.
 const ATTEMPTS_MAX_COUNT: usize = 10;
 
 const LEASES_TOO_SHORT: &str = "the copied leases expire faster than their keys can be imported";
 
 /// How changes get into the cluster.
 pub(super) enum Target {
-    /// As steps of the restore that brought the keys.
+    /// As further steps of the restore that copied the keys.
     Mirror {
         id: RestoreId,
         steps: u64,
@@ -46,7 +48,7 @@ pub(super) struct Follower<'c> {
     target: Target,
     /// The source's revision of the last change that was copied.
     copied: u64,
-    /// That revision has more changes.
+    /// Whether the revision `copied` has more changes that are not copied yet.
     is_partial: bool,
 }
 
@@ -74,7 +76,8 @@ impl<'c> Follower<'c> {
         self.copied - u64::from(self.is_partial)
     }
 
-    /// Copies changes as they come. When it is interrupted, it goes on to the last change that the source has made by then.
+    /// Copies changes as they arrive. After an interrupt, it catches up with the source's current revision, and
+    /// returns.
     pub(super) async fn follow(&mut self, mut interrupts: Interrupts) -> Result<(), CliError> {
         let old = self.old;
         let stop = Notify::new();
@@ -152,7 +155,7 @@ impl<'c> Follower<'c> {
 
     /// Grants the leases that only the source has, and finds those that it has ended.
     async fn compare_leases(&self) -> Result<Ended, CliError> {
-        // A source that does not list its leases was reported when the keys were copied.
+        // If the source refuses to list its leases, the user was already warned during the initial copy.
         let listed = self.old.optional(self.old.lease_ids().await)?.ok().map(BTreeSet::from_iter);
         let by_revision = self.old.revision().await?;
         let Some(listed) = listed else { return Ok(Ended { leases: Vec::new(), by_revision }) };
@@ -215,7 +218,7 @@ impl<'c> Follower<'c> {
         }
     }
 
-    /// Copies keys again that are gone here because their leases ended before they were renewed.
+    /// Copies the keys of lost leases again. The destination cluster deleted them when their leases expired there.
     pub(super) async fn mend(&mut self) -> Result<(), CliError> {
         for _ in 0..ATTEMPTS_MAX_COUNT {
             let lost = self.leases.take_lost();
@@ -223,7 +226,8 @@ impl<'c> Follower<'c> {
                 return Ok(());
             }
             for lease in lost {
-                // A key that has left the lease since, or has joined it, has a change that is yet to be mirrored.
+                // If a key was attached to the lease or detached from it after the copied revision, the watch
+                // delivers that change later.
                 for key in self.old.lease_keys(lease).await? {
                     if let Some(kv) =
                         self.old.key(key, self.copied).await?.filter(|kv| kv.lease.cast_unsigned() == lease)

@@ -20,13 +20,14 @@ use prost::Message;
 use tonic::codec::{DecodeBuf, Decoder};
 use tonic::{Code, Status, Streaming};
 
-/// Longest response. It holds the largest key that a cluster takes, or the IDs of its most leases.
+/// Largest response. It fits the largest key and value that a cluster accepts, or the IDs of as many leases as a
+/// cluster can have.
 const RESPONSE_MAX_BYTES: usize = 24 * 1024 * 1024;
 
 /// Time without data after which a ping is sent. etcd disconnects a client that pings more often than every 5 s.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Time for the response to a ping. A watch on a machine that has lost its power ends in no other way.
+/// Timeout of a ping. Nothing else ends a watch if the source's machine loses power.
 const PING_TIMEOUT: Duration = Duration::from_secs(20);
 
 const GRPC: &str = "application/grpc";
@@ -37,7 +38,8 @@ pub(super) enum Failure {
     /// The same call may succeed on a new connection.
     #[error("{0}")]
     Unavailable(String),
-    /// An answer that a source gives while it stops, but that it or its proxy may also always give to this call.
+    /// The failure may be temporary or permanent. A source responds like this while it stops, but the source or its
+    /// proxy may also always respond so to this call.
     #[error("{0}")]
     Ambiguous(String),
     #[error("TLS failed: {0}")]
@@ -56,11 +58,11 @@ pub(super) enum Failure {
 }
 
 impl Failure {
-    /// A failure of the connection, by its innermost cause. The outer ones only name the layers.
+    /// Classifies a connection error by its innermost cause. The outer errors only name the protocol layers.
     fn of_connection(error: &(dyn Error + 'static)) -> Self {
         let causes = std::iter::successors(Some(error), |error| (*error).source());
         let cause = causes.last().expect("the error itself is the first").to_string();
-        // HTTP/2 keeps only the text of an error of TLS.
+        // The HTTP/2 library keeps only the text of a TLS error, and not its type.
         if cause.contains("UnknownIssuer") {
             Self::Tls(format!("its certificate is not signed by a trusted CA ({cause})"))
         } else if cause.contains("fatal alert") {
@@ -72,7 +74,7 @@ impl Failure {
         }
     }
 
-    /// An error of etcd, whose clients also tell them apart by their texts.
+    /// Classifies an error of etcd by its message, as etcd's own clients do.
     pub(super) fn of_message(message: &str) -> Self {
         if message.contains("invalid auth token") || message.contains("auth store is old") {
             Self::StaleToken(message.to_owned())
@@ -110,14 +112,14 @@ type Sent = Result<Frame<Bytes>, Infallible>;
 pub(super) struct Connection {
     sender: SendRequest<StreamBody<mpsc::Receiver<Sent>>>,
     origin: String,
-    /// Present after a login.
+    /// The authentication token, which is set after a login.
     pub(super) token: Option<String>,
 }
 
 /// The responses of a stream.
 pub(super) struct Responses<M> {
     messages: Streaming<M>,
-    /// etcd's proxy ends a stream whose client has closed its side.
+    /// Keeps the request side open, because etcd's proxy ends a stream whose client has closed that side.
     _requests: mpsc::Sender<Sent>,
 }
 
@@ -129,7 +131,7 @@ impl Connection {
         builder.timer(TokioTimer::new()).keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);
         let (sender, driver) =
             builder.handshake(stream).await.map_err(|error| Failure::of_connection(&error))?;
-        // It ends when the sender and all streams are dropped.
+        // The task ends when the sender and all streams are dropped.
         tokio::spawn(driver);
         let scheme = if address.has_tls() { "https" } else { "http" };
         Ok(Self { sender, origin: format!("{scheme}://{}", address.authority()), token: None })
@@ -171,7 +173,8 @@ impl Connection {
         let mut request = Request::post(format!("{}/etcdserverpb.{method}", self.origin))
             .header(CONTENT_TYPE, GRPC)
             .header(TE, "trailers")
-            // A member that is cut off then ends the watch, instead of leaving it without events.
+            // With this header, a member that has lost its leader ends the watch, instead of leaving it without
+            // events.
             .header("hasleader", "true");
         if let Some(token) = &self.token {
             request = request.header("token", token);
@@ -200,7 +203,8 @@ impl Connection {
         Ok(Streaming::new_response(Protobuf(PhantomData), body, head.status, None, Some(RESPONSE_MAX_BYTES)))
     }
 
-    /// TLS 1.3 refuses a client after the handshake, and the reset of the connection can overtake the reason.
+    /// Describes a connection that ended without a response. The cause may be the client certificate: TLS 1.3 refuses
+    /// a client after the handshake, and the connection reset can arrive before the alert that gives the reason.
     fn unanswered(&self, cause: &str) -> Failure {
         let needed =
             if self.origin.starts_with("https:") { "another client certificate" } else { "https://" };
@@ -211,7 +215,7 @@ impl Connection {
 }
 
 impl<M> Responses<M> {
-    /// The next response. It can be cancelled at any time.
+    /// Waits for the next response. This is cancel-safe.
     pub(super) async fn next(&mut self) -> Result<M, Failure> {
         self.messages.message().await?.ok_or_else(|| Failure::Unavailable("it closed the stream".to_owned()))
     }

@@ -21,13 +21,13 @@ pub(super) struct History {
     newest: RefCell<Option<(KeyValue, i64)>>,
 }
 
-/// A linearizable read of nothing, as of a revision. 0 stands for the current one.
+/// Builds a linearizable read that returns no keys. Revision 0 means the current revision.
 pub(super) fn probe(revision: i64) -> RangeRequest {
     RangeRequest { revision, count_only: true, ..KeyRange::key(Bytes::from_static(b"\0")).into() }
 }
 
 impl History {
-    /// It is known once the source has answered.
+    /// Returns the source's cluster ID, or `None` if the source has never responded.
     pub(super) fn cluster_id(&self) -> Option<u64> {
         self.cluster_id.get().copied()
     }

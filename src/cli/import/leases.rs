@@ -1,8 +1,8 @@
 //! The leases that an import has brought into the cluster.
 //!
 //! # Invariants
-//! A lease lives on here as long as it does in the source. No program renews it before the switch, so the import does. If
-//! it ends here all the same, it is reported as lost, and its keys are copied again.
+//! A copied lease lives as long as it does in the source. No application renews it before the switch, so the import
+//! does. If the lease still expires in the destination cluster, it is recorded as lost, and its keys are copied again.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use crate::error::CliError;
 
-/// Leases that are renewed at a time. Thousands may be due within a second.
+/// Most concurrent renewals. Thousands may be due within a second.
 const RENEWALS_MAX_COUNT: usize = 64;
 
 /// Renewals of a lease within its time to live.
@@ -24,7 +24,7 @@ const RENEWALS_PER_TTL: u32 = 3;
 /// Shortest time to live of a lease, in seconds.
 pub(super) const TTL_MIN_S: u64 = 2;
 
-/// Pause between two looks at which leases are due.
+/// Pause between two checks for leases that are due for renewal.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
 const _: () = assert!(LOOK_INTERVAL.as_millis() * 4 < TTL_MIN_S as u128 * 1_000 / RENEWALS_PER_TTL as u128);
@@ -38,7 +38,7 @@ pub(super) struct Leases {
 #[derive(Default)]
 struct State {
     leases: BTreeMap<u64, Lease>,
-    /// Leases that have ended here without the import's doing.
+    /// Leases that have ended in the destination cluster, although the import did not revoke them.
     lost: BTreeSet<u64>,
 }
 
@@ -56,14 +56,15 @@ impl Leases {
         self.state.borrow().leases.keys().copied().collect()
     }
 
-    /// Keeps a lease whose time has just started here.
+    /// Schedules the renewals of a lease that was just granted in the destination cluster.
     pub(super) fn adopt(&self, lease: u64, ttl_s: u64) {
         let ttl = Duration::from_secs(ttl_s.max(TTL_MIN_S));
         let renew_at = Instant::now() + ttl / RENEWALS_PER_TTL;
         self.state.borrow_mut().leases.insert(lease, Lease { ttl, renew_at });
     }
 
-    /// Grants a lease with the id that it has in the old store. Its time starts anew, as after a change of the leader.
+    /// Grants a lease with the ID that it has in the source. Its time to live starts again, as after a change of the
+    /// leader.
     pub(super) async fn grant(&self, client: &KvClient, lease: u64, ttl_s: u64) -> Result<(), ClientError> {
         let existed = match client.grant_lease(ttl_s.max(TTL_MIN_S), Some(lease)).await {
             Ok(_) => false,
@@ -71,11 +72,11 @@ impl Leases {
             Err(error) => return Err(error),
         };
         self.adopt(lease, ttl_s);
-        // It may have little time left.
+        // A lease that already existed may be about to expire.
         if existed { self.renew(client, lease).await } else { Ok(()) }
     }
 
-    /// Revokes those of some leases that have no keys here.
+    /// Revokes each of `leases` that has no keys in the destination cluster.
     pub(super) async fn revoke_unused(&self, client: &KvClient, leases: &[u64]) -> Result<(), ClientError> {
         let revoke = async |lease: u64| {
             if client.lease(lease).await?.keys.is_empty() {
@@ -92,7 +93,7 @@ impl Leases {
         leases.try_for_each_concurrent(RENEWALS_MAX_COUNT, revoke_if_there).await
     }
 
-    /// Does some work, and renews all leases meanwhile.
+    /// Runs `work`, and renews all leases meanwhile.
     ///
     /// # Errors
     /// The errors of the work, and the first failed renewal, which ends the work. A lease that has ended is no failure.
@@ -107,7 +108,7 @@ impl Leases {
         }
     }
 
-    /// Renews all leases when they are due. Ends only if that fails, with the reason.
+    /// Renews each lease when it is due. Returns only if a renewal fails, with that error.
     async fn keep(&self, client: &KvClient) -> ClientError {
         let looks = stream::repeat(()).then(|()| tokio::time::sleep(LOOK_INTERVAL));
         let due = looks.flat_map(|()| stream::iter(self.due())).map(Ok);
@@ -126,7 +127,7 @@ impl Leases {
         .collect()
     }
 
-    /// Renews all leases now. Afterwards it is known which are lost, and all others have their whole time left.
+    /// Renews all leases now. Afterwards, each lease is either recorded as lost or has its full time to live.
     pub(super) async fn renew_all(&self, client: &KvClient) -> Result<(), ClientError> {
         self.renew_each(client, self.ids()).await
     }
@@ -159,7 +160,7 @@ impl Leases {
         self.some_lost.notified().await;
     }
 
-    /// The lost leases. Each is given once.
+    /// Returns the leases that were lost since the last call.
     pub(super) fn take_lost(&self) -> BTreeSet<u64> {
         std::mem::take(&mut self.state.borrow_mut().lost)
     }

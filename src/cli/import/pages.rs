@@ -1,10 +1,11 @@
-//! Reads all keys of the source at one revision, in pages of a bounded size, and shows the progress.
+//! Reads all keys of the source at one revision, in pages of a limited size, and shows the progress.
 //!
 //! etcd limits a page by keys and not by bytes. So the number of keys follows the size of the last page, and a page that
 //! turns out too large is dropped and asked for again with fewer.
 //!
 //! For each page, etcd also counts all keys of the requested range, so ranges without an end take quadratic time. A range
-//! therefore ends with a prefix of its first key. The prefix grows while it has many keys, and shrinks when all are read.
+//! therefore covers only the keys that share a prefix with its first key. That prefix gets longer while it matches many
+//! keys, and shorter once all of them are read.
 
 use aspen_model::{KeyRange, KeyValue, RangeResponse, next_key};
 use bytes::Bytes;
@@ -12,27 +13,29 @@ use bytes::Bytes;
 use super::source::Old;
 use crate::error::CliError;
 
-/// Keys of the first page, and of a page after one that was too large. The largest values that etcd takes by default fit.
+/// Key limit of the first page, and of the retry after a page was too large. This many of etcd's largest values (by
+/// default) fit into one response.
 const PAGE_FIRST_KEYS: u64 = 8;
 
-/// Keys of a page. etcd holds all of a page in memory, also one that is dropped here.
+/// Most keys in a page. etcd builds the entire page in memory, even if the import then drops it as too large.
 const PAGE_MAX_KEYS: u64 = 1_000;
 
 /// Bytes of keys and values that a page should have.
 const PAGE_BYTES: u64 = 2 * 1024 * 1024;
 
-/// Pages in a range above which the next range is narrower. To count a key is far cheaper than to read it.
+/// If a range has more pages than this, the next range is narrower. It can have several, because counting a key is
+/// far cheaper than reading it.
 const RANGE_MAX_PAGES: u64 = 16;
 
 pub(super) struct Pages<'o> {
     old: &'o Old<'o>,
     revision: u64,
     what: &'static str,
-    /// The least key that is not read yet; none after the last page.
+    /// The key at which the next page starts, or `None` after the last page.
     from: Option<Bytes>,
     prefix_bytes: usize,
     limit: u64,
-    /// The first page counts them.
+    /// The number of keys in the source, as reported with the first page.
     total_keys: Option<u64>,
     read_keys: u64,
     read_bytes: u64,
@@ -55,7 +58,7 @@ impl<'o> Pages<'o> {
         }
     }
 
-    /// The next keys; none at the end.
+    /// Returns the next page of keys, or `None` at the end.
     pub(super) async fn next(&mut self) -> Result<Option<Vec<KeyValue>>, CliError> {
         while let Some(key) = self.from.take() {
             self.prefix_bytes = self.prefix_bytes.min(key.len());

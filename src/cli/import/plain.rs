@@ -13,7 +13,7 @@ use bytes::Bytes;
 use super::watch::kv;
 use crate::error::CliError;
 
-/// Operations of one write, and bytes of keys and values after which it gets no more.
+/// The limits of one write: its operations, and the bytes of its keys and values.
 const WRITE_MAX_OPS: usize = 100;
 const WRITE_MAX_BYTES: usize = 512 * 1024;
 
@@ -23,7 +23,7 @@ pub(super) struct Writer(HashMap<Bytes, Written>);
 
 #[derive(Clone, Copy, Default)]
 struct Written {
-    /// The revision of the new cluster.
+    /// The revision of the write in the destination cluster.
     revision: i64,
     /// The key was set without a lease, so it cannot disappear by itself.
     lasts: bool,
@@ -50,7 +50,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Holds if a key is as this import left it. A key with a lease may also be gone.
+    /// Builds a comparison that succeeds if a key is as this import left it. A key with a lease may also be gone.
     fn unchanged_by_others(&self, key: &Bytes) -> Compare {
         let Written { revision, lasts } = self.0.get(key).copied().unwrap_or_default();
         let (result, operand) =
@@ -59,7 +59,8 @@ impl Writer {
     }
 }
 
-/// How many of the first events go into one write, which sets a key once. It is at least one.
+/// Returns how many of the first events fit into one write, which may change each key only once. The result is at
+/// least 1.
 fn count_for_one_write(events: &[Event]) -> usize {
     let mut keys = BTreeSet::new();
     let mut bytes = 0;

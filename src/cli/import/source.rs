@@ -33,19 +33,22 @@ use crate::error::CliError;
 /// Time for one attempt, including its connection and login, unless `--timeout` is shorter.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Time for which the copy waits for the source. The cluster discards a restore that is idle for twice as long.
+/// Longest outage of the source during the initial copy. The cluster discards a restore that is idle for twice as
+/// long.
 const COPY_OUTAGE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// The same at the end of the import, while the applications are down. It covers an election in the source.
+/// Longest outage of the source at the end of the import, while the applications are down. It covers an election in
+/// the source.
 const FINAL_OUTAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Pause before the source is tried again. It is short beside the restart of an etcd.
+/// Pause before the source is tried again. It is short compared with the restart of an etcd.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
-/// Repetitions of a call that fails although its connection passed the checks. A change of users can invalidate a token.
+/// Most retries of a call that fails although its connection passed the checks. For example, a change of users can
+/// invalidate a token.
 const REPETITIONS_MAX_COUNT: usize = 5;
 
-/// Leases that are looked up at a time.
+/// Most concurrent lookups of leases.
 const LOOKUPS_MAX_COUNT: usize = 16;
 
 const ACTION: &str = "check that the source serves gRPC clients at that URL, and pass --source-user and --source-password-file if it has authentication enabled";
@@ -54,7 +57,7 @@ const COMPACTED_ACTION: &str =
     "compact the source less often and try again, or move with `etcdctl snapshot save` and `aspen restore`";
 const REPLACED_ACTION: &str = "check that the source has the right data, and import it into a new cluster";
 
-/// The old store.
+/// The client for the source of an import.
 pub(super) struct Old<'t> {
     connector: AnyConnector,
     address: Address,
@@ -120,7 +123,8 @@ impl<'t> Old<'t> {
         CliError::OldStore { url: self.url.clone(), reason, action }
     }
 
-    /// From now on, only `--timeout` limits the wait for the source. A mirror that ends cannot be continued.
+    /// Makes calls wait for the source without a limit, unless `--timeout` is set, because a mirror that ends cannot
+    /// be resumed.
     pub(super) fn outlast_outages(&self) {
         self.outage_timeout.set(self.timeout.unwrap_or(Duration::MAX));
     }
@@ -130,7 +134,8 @@ impl<'t> Old<'t> {
         self.outage_timeout.set(self.outage_timeout.get().min(FINAL_OUTAGE_TIMEOUT));
     }
 
-    /// Separates the refusal of a call that the import can do without from an outage, which ends the import.
+    /// Sorts the result of a call that the import can do without. A refusal becomes the inner error. An outage
+    /// becomes the outer error, which ends the import.
     pub(super) fn optional<T>(&self, result: Result<T, CliError>) -> Result<Result<T, CliError>, CliError> {
         if self.unavailable_since.get().is_some() { result.map(Ok) } else { Ok(result) }
     }
@@ -146,7 +151,7 @@ impl<'t> Old<'t> {
         status.await.unwrap_or_else(|failure| failure.to_string().contains("permission denied"))
     }
 
-    /// The first keys of a range as of a revision; none if they are too large for one response.
+    /// Reads the first keys of a range at a revision. Returns `None` if they are too large for one response.
     pub(super) async fn page(
         &self,
         range: KeyRange,
@@ -165,7 +170,7 @@ impl<'t> Old<'t> {
         }
     }
 
-    /// A key as of a revision.
+    /// Reads one key at a revision.
     pub(super) async fn key(&self, key: Bytes, revision: u64) -> Result<Option<KeyValue>, CliError> {
         let page = self.page(KeyRange::key(key), revision, 1).await?;
         Ok(page.ok_or_else(|| self.error(&Failure::TooLarge))?.kvs.pop())
@@ -189,7 +194,7 @@ impl<'t> Old<'t> {
         Ok((lease.granted_ttl > 0).then_some(lease.granted_ttl.cast_unsigned()))
     }
 
-    /// The same for many leases, without those that have ended.
+    /// Returns the granted time to live of each lease in seconds, and omits the leases that have ended.
     pub(super) async fn lease_ttls_s(&self, leases: Vec<u64>) -> Result<BTreeMap<u64, u64>, CliError> {
         let look_up = async |lease| Ok(self.lease_ttl_s(lease).await?.map(|ttl_s| (lease, ttl_s)));
         let found = stream::iter(leases).map(look_up).buffer_unordered(LOOKUPS_MAX_COUNT);
@@ -221,7 +226,7 @@ impl<'t> Old<'t> {
         self.retry(async |connection: &Connection| connection.call(method, request).await).await
     }
 
-    /// Repeats some calls on new connections until the source answers them. It can be cancelled at any time.
+    /// Runs `calls`, and retries them on a new connection after a temporary failure. This is cancel-safe.
     pub(super) async fn retry<T>(
         &self,
         calls: impl AsyncFn(&Connection) -> Result<T, Failure>,
@@ -297,7 +302,7 @@ impl<'t> Old<'t> {
             Ok(response) => Ok(Some(response.token)),
             Err(Failure::Refused(message)) if message.contains("authentication is not enabled") => Ok(None),
             Err(Failure::Refused(message)) => {
-                // etcdctl takes NAME:PASSWORD.
+                // A user of etcdctl may have passed NAME:PASSWORD, so the text after a colon is hidden.
                 let name =
                     name.split_once(':').map_or_else(|| name.clone(), |(name, _)| format!("{name}:***"));
                 Err(Failure::Refused(format!("cannot log in as {name}: {message}")))

@@ -25,7 +25,8 @@ impl Users {
         Ok(Self { found: old.optional(read(old).await)?, is_auth_enabled: old.is_auth_enabled().await })
     }
 
-    /// What is copied. Authentication stays off: without passwords it would lock everybody out.
+    /// Returns the users and roles to copy. Authentication stays disabled, because no user could log in without a
+    /// password.
     pub(super) fn catalog(&self) -> BackupCatalog {
         self.found.as_ref().cloned().unwrap_or_default()
     }
@@ -60,7 +61,8 @@ async fn read(old: &Old<'_>) -> Result<BackupCatalog, CliError> {
         if key_permission.iter().any(|permission| Type::try_from(permission.perm_type).is_err()) {
             return Err(old.failed("a role has a permission of an unknown type"));
         }
-        // These grant nothing in etcd. Aspen would take an empty key for the least one, and refuse an empty range.
+        // A permission with an empty key or an empty range grants nothing in etcd. Aspen would read an empty key as
+        // the smallest key, and would refuse an empty range.
         key_permission.retain(|permission| !permission.key.is_empty() && !permission.range().is_empty());
         found.roles.push(Role { name: name.into(), key_permission });
     }

@@ -1,7 +1,7 @@
-//! A watch of all keys of the source, which gives their changes in batches that each fit into one request.
+//! A watch of all keys of the source, which returns their changes in batches that each fit into one request.
 //!
 //! # Invariants
-//! Each change is given once and in order, even if the stream breaks between two fragments of a revision.
+//! Each change is returned once and in order, even if the stream breaks between two fragments of a revision.
 
 use std::collections::VecDeque;
 
@@ -14,11 +14,11 @@ use super::history::{RANGE, probe};
 use super::source::{Old, RETRY_PAUSE};
 use crate::error::CliError;
 
-/// Bytes after which a batch gets no further revision.
+/// Size at which a batch is full. It ends with the last revision that fits.
 const BATCH_BYTES: usize = 512 * 1024;
 
-/// Bytes after which a revision is split, so that the cluster cannot keep its number. Each transaction that etcd takes by
-/// default fits, and so does a delete of about 50,000 keys.
+/// Size above which a revision is split over several batches. The cluster then cannot keep the source's revision
+/// numbers. Each transaction that etcd accepts by default fits, and so does a delete of about 50,000 keys.
 const REVISION_MAX_BYTES: usize = 6 * 1024 * 1024;
 
 const _: () = assert!(REVISION_MAX_BYTES < limits::REQUEST_CEILING_BYTES);
@@ -26,9 +26,9 @@ const _: () = assert!(REVISION_MAX_BYTES < limits::REQUEST_CEILING_BYTES);
 /// Consecutive changes.
 pub(super) struct Batch {
     pub(super) events: Vec<Event>,
-    /// The revision of the last one.
+    /// The revision of the last event.
     pub(super) revision: u64,
-    /// That revision has more changes.
+    /// Whether the next batch has more events of that revision.
     pub(super) is_partial: bool,
 }
 
@@ -38,15 +38,15 @@ pub(super) struct OldWatch {
     received: Received,
 }
 
-/// The changes that wait for their batch, and the position after them.
+/// The events that are not in a batch yet, and the position at which a new stream resumes.
 #[derive(Default)]
 struct Received {
     events: VecDeque<Event>,
     /// The first revision that may lack changes. A new stream begins there.
     revision: i64,
-    /// The changes of that revision that have arrived.
+    /// How many events of that revision have arrived.
     count: usize,
-    /// How many of those a new stream has yet to repeat.
+    /// How many of those events a new stream will still send again. They are skipped.
     repeated_count: usize,
 }
 
@@ -56,7 +56,7 @@ impl OldWatch {
         Ok(Self { responses: Some(open(old, received.revision).await?), received })
     }
 
-    /// The next changes. It waits for them as long as it takes, and can be dropped at any time.
+    /// Waits for the next batch, without a timeout. This is cancel-safe.
     pub(super) async fn next(&mut self, old: &Old<'_>) -> Result<Batch, CliError> {
         loop {
             if let Some(batch) = self.received.take_batch() {
@@ -93,7 +93,8 @@ async fn open(old: &Old<'_>, start_revision: i64) -> Result<Responses<WatchRespo
     let create = WatchCreateRequest { key, range_end, start_revision, fragment: true, ..Default::default() };
     let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let opened = old.retry(async |connection: &Connection| {
-        // Older etcds accept a watch from the revision of their compaction, but leave out the deletions of that revision.
+        // This read fails if the start revision is that of the last compaction. Older etcds would accept a watch from
+        // there, but leave out the deletions of that revision.
         connection.call::<RangeResponse>(RANGE, &probe(start_revision - 1)).await?;
         let mut responses = connection.stream::<WatchResponse>("Watch/Watch", &request).await?;
         match validate(responses.next().await?)? {
@@ -173,7 +174,7 @@ fn next_batch(events: &VecDeque<Event>, is_fragment: bool) -> Option<(usize, boo
 mod tests {
     use super::*;
 
-    /// Events from their revisions and the KiB of their values.
+    /// Builds events from pairs of a revision and the size of the value in KiB.
     fn events(of: &[(i64, usize)]) -> VecDeque<Event> {
         let kv = |&(mod_revision, kib): &(i64, usize)| KeyValue {
             mod_revision,

@@ -16,8 +16,8 @@ use super::{STOP_TIMEOUT, spawn};
 /// Time for a sender to reach all processes. systemd begins with the main one.
 const SENDING_TIME: Duration = Duration::from_millis(100);
 
-/// Succeeds at the end of its input. It ignores SIGQUIT, which would make it dump core, and the signals that are not
-/// meant to end a job.
+/// The shell's script, which exits with 0 at the end of its input. It ignores SIGQUIT, which would make it dump core,
+/// and the signals that are not meant to end a job.
 const SCRIPT: &str = "trap '' QUIT USR1 USR2 TSTP TTIN; read -r line; exit 0";
 
 pub(super) struct Witness {
@@ -34,7 +34,8 @@ impl Witness {
 
     /// Whether the signal that this process has just caught has reached the shell too. A new shell then awaits the next signal.
     pub(super) async fn has_got_signal(&mut self) -> bool {
-        // This signal has waited while the last one was checked. For example, `timeout` signals its child and then its group.
+        // A signal that arrived while the previous one was checked gets the same answer. For example, `timeout`
+        // signals its child and then its group.
         if self.ended_at.is_some_and(|at| at.elapsed() < SENDING_TIME) {
             return true;
         }

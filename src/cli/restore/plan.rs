@@ -1,7 +1,7 @@
-//! Decides how much of a backup's catalog is restored, and tells the operator what was left out.
+//! Decides how much of a backup's catalog is restored, and prints what was left out.
 //!
 //! # Invariants
-//! Keys that were behind authentication never become readable without a warning.
+//! Keys that were protected by authentication never become readable without a warning.
 
 use aspen_client::KvClient;
 use aspen_model::json::{AuditRecordForm, RestoreReportForm};
@@ -22,11 +22,11 @@ const POSSIBLY_OWN_BACKUP: &str = "warning: users, roles, clients and authentica
 const SKIPPED: &str =
     "users, roles, clients and authentication are unchanged; those of the backup were skipped";
 
-/// What is sent of a catalog.
+/// The part of a backup's catalog that is restored.
 #[derive(Default)]
 pub(super) struct Plan {
     sent: BackupCatalog,
-    /// What was left out, for the operator.
+    /// Notes for the operator about what was left out.
     notes: Vec<&'static str>,
 }
 
@@ -71,7 +71,8 @@ impl Plan {
         self.notes.push(reason);
     }
 
-    /// What to send; none if that would have no effect. Clusters of any version take a restore without a catalog.
+    /// Returns the catalog to send, or `None` if it is empty. Clusters of any version accept a restore without a
+    /// catalog.
     pub(super) fn catalog(&self) -> Option<&BackupCatalog> {
         (self.sent != BackupCatalog::default()).then_some(&self.sent)
     }
@@ -127,7 +128,8 @@ async fn is_own(client: &KvClient, origin: BackupOrigin) -> Result<bool, CliErro
     Ok(client.status().await?.cluster_id.is_some_and(|own| own.is_related_to(source)))
 }
 
-/// Whether this cluster had an ID that is now unknown when the backup was made.
+/// Whether the backup may be of this cluster, because a later recovery has replaced the cluster ID with an unrelated
+/// one.
 async fn may_be_own(client: &KvClient, origin: BackupOrigin) -> Result<bool, CliError> {
     if origin.cluster_id.is_none() {
         return Ok(false);
@@ -140,7 +142,8 @@ async fn may_be_own(client: &KvClient, origin: BackupOrigin) -> Result<bool, Cli
     }
 }
 
-/// A recovery by release 0.1.3 or an earlier one has generated an unrelated ID. Its record shows that.
+/// Whether an audit record is of a recovery at or after `time_ms` that generated an unrelated cluster ID. Releases up
+/// to 0.1.3 did that, and their records end in "alone".
 fn loses_id_after(record: &AuditRecordForm, time_ms: u64) -> bool {
     record.action == "recover" && record.detail.ends_with("alone") && record.at_ms >= time_ms
 }

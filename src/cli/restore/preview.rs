@@ -1,4 +1,4 @@
-//! `aspen restore --dry-run` of an entire backup. It ends with the refusal that the restore would meet.
+//! `aspen restore --dry-run` of an entire backup. If the restore would be refused, it fails with that error.
 //!
 //! It must never begin a restore, because that would discard the upload of another one.
 

@@ -46,7 +46,8 @@ fn texts(action: Action, plan: &Plan) -> (&'static str, &'static str) {
     }
 }
 
-/// Lists the keys that differ or that an undo has left out, and sums up. Values can be secrets, so they need `--diff`.
+/// Lists the keys that differ or that an undo has left out, and prints a summary. Values can be secrets, so they are
+/// shown only with `--diff`.
 pub(super) fn print(terminal: &mut Terminal<'_>, plan: &mut Plan) -> Result<(), CliError> {
     if terminal.is_json() {
         let has_list = plan.rules.is_dry_run || plan.rules.is_undo();
@@ -115,7 +116,8 @@ fn outcome(plan: &Plan) -> String {
     }
 }
 
-/// What an import does, with the given forms of both verbs. A key that it deletes is not imported.
+/// Describes the counts of an import. `import` and `delete` are the verbs in the right tense. Deleted keys do not
+/// count as imported.
 fn of_import(tally: &Tally, import: &str, delete: &str) -> String {
     match (tally.sum(&[Action::Create, Action::Overwrite]), tally.counts[&Action::Delete]) {
         (imported, 0) => format!("{import} {}", key_count(imported)),
@@ -165,7 +167,8 @@ pub(crate) fn undo_command(revisions: &str, selectors: &[Selector]) -> Words {
         Selector::Prefix(prefix) => ("--prefix", OsStr::from_bytes(prefix)),
         Selector::Pattern(pattern) => ("--match", OsStr::from_bytes(pattern)),
     });
-    // An undo refuses a selector of all keys. With a placeholder for one selector, it would silently miss that one's keys.
+    // The command gets no selectors if one matches all keys, which an undo refuses, or if one cannot be pasted. With
+    // a placeholder in its place, the undo would silently miss that selector's keys.
     if selectors.iter().any(Selector::is_blank) || flags.clone().any(|(_, text)| quoted(text) == PLACEHOLDER)
     {
         return words;

@@ -1,4 +1,5 @@
-//! `aspen restore` of some keys, and `aspen import --file`: opens the two sides for [`aspen_backup::undo`].
+//! `aspen restore` of some keys, and `aspen import --file`: opens the source and the cluster's current keys, which
+//! [`aspen_backup::undo`] compares.
 
 use std::path::Path;
 
@@ -42,7 +43,8 @@ pub(super) async fn run(
         ..Rules::of(basis)
     };
     let selection = select(args.keys.selectors(), rules)?;
-    // This read comes first, because later writes are kept, and a chain or a snapshot can take minutes to open.
+    // The cluster is read first, because a chain or a snapshot can take minutes to open, and only writes after this
+    // read are kept.
     let current = Rows::of_cluster(client, selection.clone(), At::EachPage.into()).await?;
     let old = match stored {
         Some(stored) => open_stored(client, terminal, &stored, &selection, args).await?,
@@ -50,7 +52,8 @@ pub(super) async fn run(
             .await
             .map_err(explain_compaction)?,
     };
-    // Only a chain takes a time or a revision. If it is this cluster's, it proves which keys did not exist then.
+    // With `--at` or `--rev`, the source is a chain. A chain of this cluster counts as its history, because it proves
+    // which keys did not exist then.
     let is_own = old.cluster_id.is_some() && old.cluster_id == client.cluster_id();
     if basis == Basis::Backup && is_own && (args.rev.is_some() || args.at.is_some()) {
         rules.basis = Basis::History;
@@ -153,7 +156,8 @@ async fn open_history<'c>(
     Ok(deletions.into_rows(start).await?)
 }
 
-/// Both ends move with the time, so a repeated command would undo other deletions.
+/// Prints the period as revisions. A period that is relative to now moves, so a repeated command would undo other
+/// deletions.
 fn note_window(terminal: &mut Terminal<'_>, start: Revision, end: Revision) {
     terminal.note(&format!("to repeat this for the same deletions, pass --rev {start} --until-rev {end}"));
 }
@@ -172,7 +176,7 @@ fn explain_compaction(error: impl Into<CliError>) -> CliError {
     }
 }
 
-/// Lists or writes the changes. An error says how far the writes came.
+/// Writes the changes, or only lists them in a dry run. An error says how many changes were made.
 pub(crate) async fn carry_out(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
@@ -202,7 +206,8 @@ pub(crate) async fn carry_out(
         (None, Some(key)) if tally.writes == 0 => Err(CliError::ChangedSince { count, key }),
         (None, Some(key)) => Err(CliError::ChangedMeanwhile { count, key }),
         _ if rules.is_dry_run => printed.map(|()| Exit::Done),
-        // Without these flags, a key that exists is to be kept anyway.
+        // A conflict is a failure only with `--replace` or `--overwrite`. Without them, an existing key is kept
+        // anyway.
         _ if (rules.replaces || rules.overwrites) && tally.counts[&Action::Conflict] > 0 => {
             Ok(Exit::NotFound)
         }
@@ -210,7 +215,7 @@ pub(crate) async fn carry_out(
     }
 }
 
-/// Returns the first key that was left out because it is too large.
+/// Writes the changes. Returns the first key that was left out because it is too large.
 async fn write(
     client: &KvClient,
     terminal: &mut Terminal<'_>,

@@ -112,7 +112,8 @@ fn key_candidates(level: &Level, prefix: &[u8]) -> Vec<Pair> {
         })
         .collect();
     if !level.is_complete && !candidates.is_empty() {
-        // This entry also keeps the editor from inserting a prefix that only the listed keys share.
+        // This entry also keeps the editor from inserting the common prefix of the listed keys, which the other keys
+        // may not have.
         candidates.push(Pair { display: "(and more)".to_owned(), replacement: escape(prefix) });
     }
     candidates

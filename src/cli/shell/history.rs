@@ -10,7 +10,7 @@ use rustyline::history::{FileHistory, History};
 
 use crate::output::Terminal;
 
-/// Lines that are kept: weeks of use, in a file that is read at each start.
+/// Most lines in the history. They cover weeks of use, and the file is still quick to read at each start.
 pub(super) const LINES_MAX_COUNT: usize = 1_000;
 
 /// The path of the file. Without a home, or after a failure, the history stays in memory.

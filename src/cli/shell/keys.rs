@@ -13,10 +13,10 @@ use tokio::time::{Instant, timeout_at};
 /// More names than this do not fit a screen.
 const NAMES_MAX_COUNT: usize = 90;
 
-/// Keys of one request. Most of a page may lie in one directory, so larger pages would gain little.
+/// Key limit of one request. Most of a page may lie in one directory, so larger pages would gain little.
 const PAGE_KEYS: i64 = 100;
 
-/// The keyboard does not respond during a listing.
+/// Timeout of a listing. It is short, because the shell does not respond to the keyboard meanwhile.
 const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The keys with a prefix, each cut after the next `/`.

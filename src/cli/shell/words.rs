@@ -94,7 +94,7 @@ impl Typed {
     }
 }
 
-/// Takes the escape that follows a backslash.
+/// Removes the escape sequence after a backslash from `rest`, and returns its byte.
 fn unescape(rest: &mut &[u8]) -> Option<u8> {
     match *rest.split_off_first()? {
         b'n' => Some(b'\n'),
