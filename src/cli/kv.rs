@@ -211,7 +211,7 @@ pub(super) async fn compact(
     }
 
     let reply = match client.compact(Revision::from(signed(revision))).await {
-        // A node of release 7a7473f refuses a compaction that has nothing left to do.
+        // A node of release 0.1.1 refuses a compaction that has nothing left to do.
         Err(ClientError::Refused { error, .. }) if error.code == "compacted" => {
             Reply { revision: signed(client.health().await?.revision), ..Reply::default() }
         }
