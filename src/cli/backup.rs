@@ -46,8 +46,8 @@ struct BackupSummary<'a> {
 }
 
 impl<'a> BackupSummary<'a> {
-    fn new(whole: &Whole, file: &'a Path) -> Self {
-        let BackupHeader { origin, revision, keys } = whole.header;
+    fn new(verified: &Whole, file: &'a Path) -> Self {
+        let BackupHeader { origin, revision, keys } = verified.header;
         Self {
             file,
             cluster_id: origin.cluster_id.map(|id| id.to_string()),
@@ -55,7 +55,7 @@ impl<'a> BackupSummary<'a> {
             created_ms: origin.created_ms,
             revision: revision.0,
             keys,
-            bytes: whole.bytes,
+            bytes: verified.bytes,
         }
     }
 }
@@ -105,8 +105,8 @@ pub(super) async fn run(
         stored = store(client, body, format, at, &recipients, &mut output) => stored,
         error = &mut stop => Err(error),
     };
-    let whole = match stored {
-        Ok(whole) => whole,
+    let verified = match stored {
+        Ok(verified) => verified,
         Err(error) => {
             discard(terminal, output).await;
             return Err(error);
@@ -114,16 +114,18 @@ pub(super) async fn run(
     };
     let path = destination.path();
     // A printing error is returned only at the end, so that the backup is still reported to the cluster.
-    let printed = terminal
-        .result(&BackupSummary::new(&whole, &path), &format!("{}: {}", path.display(), whole.describe()));
+    let printed = terminal.result(
+        &BackupSummary::new(&verified, &path),
+        &format!("{}: {}", path.display(), verified.describe()),
+    );
     let printed = printed.and_then(|()| terminal.flush());
     // A backup of an earlier revision is not reported, because that would clear the alert for missing backups.
     if at.is_some() {
         return printed.map(|()| Exit::Done);
     }
-    let cluster_id = whole.header.origin.cluster_id;
+    let cluster_id = verified.header.origin.cluster_id;
     let deleted = tokio::select! {
-        deleted = follow_up(client, terminal, &destination, cluster_id, args.keep) => deleted?,
+        deleted = report_and_prune(client, terminal, &destination, cluster_id, args.keep) => deleted?,
         _ = stop => return Err(StorageError::Retention(Box::new(StorageError::Interrupted)).into()),
     };
     if deleted > 0 && !terminal.is_json() {
@@ -162,12 +164,13 @@ async fn pipe(
         return Err(CliError::BackupToTerminal);
     }
     let write = async |bytes: &[u8]| terminal.stdout.write_all(bytes).map_err(CliError::BackupCutOff);
-    let whole = download(begin(client, format, at).await?, recipients, write).await?;
+    let verified = download(begin(client, format, at).await?, recipients, write).await?;
     terminal.stdout.flush().map_err(CliError::BackupCutOff)?;
     if terminal.is_json() {
-        writeln!(terminal.stderr, "{}", serde_json::json!(BackupSummary::new(&whole, Path::new("-")))).ok();
+        writeln!(terminal.stderr, "{}", serde_json::json!(BackupSummary::new(&verified, Path::new("-"))))
+            .ok();
     } else {
-        terminal.note(&format!("wrote {}", whole.describe()));
+        terminal.note(&format!("wrote {}", verified.describe()));
     }
     Ok(Exit::Done)
 }
@@ -199,13 +202,13 @@ async fn store(
         Some(body) => body,
         None => begin(client, format, at).await?,
     };
-    let whole = download(body, recipients, async |bytes: &[u8]| output.write(bytes).await).await?;
+    let verified = download(body, recipients, async |bytes: &[u8]| output.write(bytes).await).await?;
     output.keep().await?;
-    Ok(whole)
+    Ok(verified)
 }
 
 /// Reports a stored backup to the cluster, and deletes older backups. Returns how many it deleted.
-async fn follow_up(
+async fn report_and_prune(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
     stored: &Destination,

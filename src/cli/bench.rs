@@ -62,18 +62,19 @@ async fn run(
     let target = Arc::new(target);
     let done = Arc::new(Done::default());
     if args.preload || plan.mix.reads() && !args.no_preload {
-        let bar = follow("preload", plan.keys, &done, |done| done);
+        let bar = show_progress("preload", plan.keys, &done, |done| done);
         let set = load::preload(target.clone(), &plan, done.clone()).await;
         drop(bar);
         set.map_err(CliError::Bench)?;
     }
 
     let done = Arc::new(Done::default());
-    let whole = plan.warmup + plan.duration;
+    let total_time = plan.warmup + plan.duration;
     let began = tokio::time::Instant::now();
-    let bar = follow("load", u64::try_from(whole.as_millis()).unwrap_or(u64::MAX), &done, move |_| {
-        u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX)
-    });
+    let bar =
+        show_progress("load", u64::try_from(total_time.as_millis()).unwrap_or(u64::MAX), &done, move |_| {
+            u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX)
+        });
     let (mut cpu_from, mut cpu_to) = (None, None);
     let outcome = load::run(
         target,
@@ -119,7 +120,7 @@ fn plan(args: &BenchArgs) -> Plan {
 }
 
 /// Shows a progress bar until the returned handle is dropped, if the standard error is a terminal.
-fn follow(
+fn show_progress(
     what: &'static str,
     length: u64,
     done: &Arc<Done>,

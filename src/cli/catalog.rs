@@ -46,7 +46,7 @@ pub(super) async fn support(client: &KvClient) -> Result<Support, CliError> {
 
 /// Whether this client has the permissions for a restore.
 pub(super) async fn may_restore(client: &KvClient) -> bool {
-    !probe(client).await.is_err_and(|error| lacks_rights(&error))
+    !probe(client).await.is_err_and(|error| lacks_permission(&error))
 }
 
 /// Sends a step of a restore that was never begun, which changes nothing.
@@ -54,7 +54,7 @@ pub(super) async fn probe(client: &KvClient) -> Result<(), ClientError> {
     client.restore_step(&RestoreStep::catalog(RestoreId::random(), BackupCatalog::default())).await.map(drop)
 }
 
-pub(super) fn lacks_rights(error: &ClientError) -> bool {
+pub(super) fn lacks_permission(error: &ClientError) -> bool {
     matches!(error.code(), "not_operator" | "permission_denied")
 }
 
@@ -66,7 +66,7 @@ pub(super) async fn send(client: &KvClient, id: RestoreId, catalog: &BackupCatal
 }
 
 /// Asks the cluster to discard the upload. If the request fails, the leader discards the upload later.
-pub(super) async fn give_up(client: &KvClient, id: RestoreId) {
+pub(super) async fn abort_upload(client: &KvClient, id: RestoreId) {
     let abort = RestoreStep::abort(Some(id));
     tokio::time::timeout(ABORT_TIMEOUT, client.restore_step(&abort)).await.ok();
 }

@@ -51,10 +51,10 @@ pub(super) async fn status(
             terminal.line(&format!("node {}: {remarks}", status.node_id))?;
         }
     }
-    Ok(served(status))
+    Ok(exit_for_state(status))
 }
 
-fn served(status: &ClusterStatus) -> Exit {
+fn exit_for_state(status: &ClusterStatus) -> Exit {
     if status.state == NodeState::Serving { Exit::Done } else { Exit::Unavailable }
 }
 
@@ -104,12 +104,12 @@ pub(super) async fn member(
         MemberCommand::Demote { ids, force } => {
             let voters = Some(voters_without(client, &ids).await?);
             let change = MembershipChange { voters, force, ..MembershipChange::default() };
-            reduce(client, terminal, "demotion", change).await?
+            demote_or_remove(client, terminal, "demotion", change).await?
         }
         MemberCommand::Remove { ids, force } => {
             let remove = names::ids(client, &ids).await?;
             let change = MembershipChange { remove, force, ..MembershipChange::default() };
-            reduce(client, terminal, "removal", change).await?
+            demote_or_remove(client, terminal, "removal", change).await?
         }
         MemberCommand::Replace { old, ticket } => {
             client.replace_member(names::id(client, old).await?, ticket.trim()).await?
@@ -144,7 +144,7 @@ async fn voters_without(client: &KvClient, demoted: &[MemberRef]) -> Result<BTre
 }
 
 /// Demotes or removes members. A forced change is first tried without force, so that its risk can be printed.
-async fn reduce(
+async fn demote_or_remove(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
     what: &str,
@@ -259,7 +259,7 @@ fn print_membership(terminal: &mut Terminal<'_>, changed: &MembershipChanged) ->
 
 /// Refuses to bootstrap a node without a cluster if a cluster has answered at its address before. Such a node has
 /// most likely lost its data directory.
-pub(super) async fn refuse_second(client: &KvClient, address: &Address) -> Result<(), CliError> {
+pub(super) async fn refuse_second_cluster(client: &KvClient, address: &Address) -> Result<(), CliError> {
     let Some(known) = client.cluster_id() else { return Ok(()) };
     match client.status().await? {
         ClusterStatus { cluster_id: None, node_id, .. } => {
@@ -289,5 +289,5 @@ pub(super) async fn init(
         print_summary(terminal, &status)?;
         print_members_below(terminal, &status)?;
     }
-    Ok(served(&status))
+    Ok(exit_for_state(&status))
 }

@@ -50,7 +50,7 @@ pub(super) async fn run(
     let failed = |source| ConnectError::Tunnel { source, key: identity.public_key() };
     let mut tunnel = Tunnel::open(identity.secret_key().clone(), ticket, listener).await.map_err(failed)?;
     let mut interrupts = Interrupts::new()?;
-    let mut tell = |event| match event {
+    let mut report_event = |event| match event {
         TunnelEvent::Connected(node_id) => {
             let printed = terminal.result(
                 &serde_json::json!({ "url": url, "node_id": node_id }),
@@ -77,7 +77,7 @@ pub(super) async fn run(
         }
     };
     let ended = tokio::select! {
-        error = tunnel.run(timeout.unwrap_or(FIRST_CONNECTION_TIMEOUT), &mut tell) => Err(failed(error).into()),
+        error = tunnel.run(timeout.unwrap_or(FIRST_CONNECTION_TIMEOUT), &mut report_event) => Err(failed(error).into()),
         () = interrupts.next() => Ok(Exit::Done),
     };
     tunnel.close().await;

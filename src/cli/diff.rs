@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn absent_empty_and_equal_values_are_told_apart() {
+    fn absent_empty_and_equal_values_are_distinguished() {
         assert_eq!(shown(None, Some(b"")), ["+"]);
         assert_eq!(shown(Some(b"a\nb"), None), ["-a", "-b"]);
         assert_eq!(shown(Some(b"a"), Some(b"a")), ["@@ the same value, with another lease"]);

@@ -39,7 +39,7 @@ pub(super) async fn run(
     let (mut dir, path) = write_draft(&old).map_err(EditError::Draft)?;
     let revision = match edit(client, terminal, &old, &path).await {
         Ok(revision) => revision,
-        Err(error) if !has_work(terminal, &old, &path) => return Err(error),
+        Err(error) if !has_unsaved_text(terminal, &old, &path) => return Err(error),
         Err(error) => {
             dir.disable_cleanup(true);
             return Err(CliError::Unsaved { path, source: error.into() });
@@ -112,7 +112,7 @@ async fn run_editor(path: &Path) -> Result<(), CliError> {
     if status.success() { Ok(()) } else { Err(EditError::Editor { editor, status }.into()) }
 }
 
-fn has_work(terminal: &mut Terminal<'_>, old: &KeyValue, path: &Path) -> bool {
+fn has_unsaved_text(terminal: &mut Terminal<'_>, old: &KeyValue, path: &Path) -> bool {
     read_draft(terminal, old, path).map_or(path.exists(), |value| !value.is_empty() && value != old.value)
 }
 
@@ -124,8 +124,9 @@ fn read_draft(terminal: &mut Terminal<'_>, old: &KeyValue, path: &Path) -> Resul
 /// Removes what editors add by themselves: a byte order mark, and a final line end. A new value of several lines
 /// keeps its final line end.
 fn without_additions<'a>(old: &[u8], saved: &'a [u8]) -> &'a [u8] {
-    let mark = "\u{feff}".as_bytes();
-    let text = saved.strip_prefix(mark).filter(|_| !old.starts_with(mark)).unwrap_or(saved);
+    let byte_order_mark = "\u{feff}".as_bytes();
+    let text =
+        saved.strip_prefix(byte_order_mark).filter(|_| !old.starts_with(byte_order_mark)).unwrap_or(saved);
     let bare = text.strip_suffix(b"\r\n").or(text.strip_suffix(b"\n")).unwrap_or(text);
     if old.ends_with(b"\n") || (old.is_empty() && bare.contains(&b'\n')) { text } else { bare }
 }

@@ -33,7 +33,7 @@ use self::follow::{Follower, Target};
 use self::leases::{Leases, TTL_MIN_S};
 use self::pages::Pages;
 use self::progress::Progress;
-use self::source::Old;
+use self::source::SourceStore;
 use self::users::Users;
 use super::args::{Globals, ImportArgs};
 use super::catalog::{self, Support};
@@ -47,7 +47,7 @@ const NO_ADMINISTRATOR: &str = "warning: only an administrator of this cluster c
 
 const RENUMBERED: &str = "warning: this cluster cannot continue the source's revisions, because it has had writes of its own or a change was too large. It has jumped past them, so watches fail as compacted and clients must list again. The order of locks and elections is kept";
 
-const SOURCE_WENT_ON: &str = "warning: the source has taken writes since, which this cluster lacks and whose revisions it will use again. Restart the programs that move here, or import into a new cluster without --once";
+const SOURCE_HAS_LATER_WRITES: &str = "warning: the source has taken writes since, which this cluster lacks and whose revisions it will use again. Restart the programs that move here, or import into a new cluster without --once";
 
 pub(super) async fn import(
     client: &KvClient,
@@ -57,55 +57,55 @@ pub(super) async fn import(
 ) -> Result<Exit, CliError> {
     let terminal = RefCell::new(terminal);
     let print = |text: &str| terminal.borrow_mut().note(text);
-    let old = Old::new(&args, globals, Progress::new(&print))?;
-    let support = ensure_empty(client, &old).await?;
+    let source = SourceStore::new(&args, globals, Progress::new(&print))?;
+    let support = ensure_empty(client, &source).await?;
     let (support, plain_because) = match support != Support::Lacking && !catalog::may_restore(client).await {
         true => (Support::Lacking, NO_ADMINISTRATOR),
         false => (support, PLAIN),
     };
-    check::fits(client, &old, support).await?;
+    check::fits(client, &source, support).await?;
     let leases = Leases::default();
     let mut interrupts = None;
     let mut follower = match support {
         Support::Ready | Support::Soon => {
-            restore(client, &old, &leases, interrupts.insert(Interrupts::new()?), &terminal).await?
+            restore(client, &source, &leases, interrupts.insert(Interrupts::new()?), &terminal).await?
         }
         Support::Lacking => {
-            old.progress.note(plain_because);
-            leases.kept_during(client, copy_plainly(client, &old, &leases)).await?
+            source.progress.note(plain_because);
+            leases.renew_during(client, copy_plainly(client, &source, &leases)).await?
         }
     };
-    old.progress.note(&format!("copied all keys at revision {} of {}", follower.revision(), old.url));
+    source.progress.note(&format!("copied all keys at revision {} of {}", follower.revision(), source.url));
     if args.once {
-        old.fail_fast();
-        if old.revision().await.is_ok_and(|revision| revision > follower.revision()) {
-            old.progress.note(SOURCE_WENT_ON);
+        source.fail_fast();
+        if source.revision().await.is_ok_and(|revision| revision > follower.revision()) {
+            source.progress.note(SOURCE_HAS_LATER_WRITES);
         }
         return Ok(Exit::Done);
     }
     let interrupts = interrupts.map_or_else(Interrupts::new, Ok)?;
-    let followed = leases.kept_during(client, Box::pin(follower.follow(interrupts))).await;
-    old.progress.clear();
+    let followed = leases.renew_during(client, Box::pin(follower.follow(interrupts))).await;
+    source.progress.clear();
     let revision = follower.revision();
-    followed.map_err(|source| CliError::Behind {
-        url: old.url.clone(),
+    followed.map_err(|error| CliError::Behind {
+        url: source.url.clone(),
         revision,
-        source: Box::new(source),
+        source: Box::new(error),
     })?;
-    old.progress.note(&format!("everything up to revision {revision} was copied"));
+    source.progress.note(&format!("everything up to revision {revision} was copied"));
     Ok(Exit::Done)
 }
 
 /// Logs in to the source, and checks that the destination cluster is empty and is not the source itself.
-async fn ensure_empty(client: &KvClient, old: &Old<'_>) -> Result<Support, CliError> {
+async fn ensure_empty(client: &KvClient, source: &SourceStore<'_>) -> Result<Support, CliError> {
     let first = RangeRequest { limit: 1, keys_only: true, ..KeyRange::all().into() };
     if !client.read(first).await?.range.kvs.is_empty() {
         return Err(CliError::NotEmpty);
     }
-    old.revision().await?;
+    source.revision().await?;
     let own_id = client.status().await?.cluster_id.map(ClusterId::number);
-    if own_id == old.history.cluster_id() {
-        return Err(CliError::SameCluster { url: old.url.clone() });
+    if own_id == source.history.cluster_id() {
+        return Err(CliError::SameCluster { url: source.url.clone() });
     }
     catalog::support(client).await
 }
@@ -113,14 +113,14 @@ async fn ensure_empty(client: &KvClient, old: &Old<'_>) -> Result<Support, CliEr
 /// Copies everything in one restore.
 async fn restore<'c>(
     client: &'c KvClient,
-    old: &'c Old<'c>,
+    source: &'c SourceStore<'c>,
     leases: &'c Leases,
     interrupts: &mut Interrupts,
     terminal: &RefCell<&mut Terminal<'_>>,
 ) -> Result<Follower<'c>, CliError> {
     let id = RestoreId::random();
     let staged = tokio::select! {
-        staged = stage(client, old, id) => staged,
+        staged = stage(client, source, id) => staged,
         () = interrupts.next() => Err(CliError::ImportInterrupted),
     };
     let committed = match staged {
@@ -132,17 +132,17 @@ async fn restore<'c>(
         Err(error) => Err(error),
     };
     if committed.is_err() {
-        catalog::give_up(client, id).await;
+        catalog::abort_upload(client, id).await;
     }
     let (Staged { revision, keys, ttls_s, users, .. }, report) = committed?;
-    old.progress.note(&format!("imported {}; leases: {}", key_count(keys), ttls_s.len()));
+    source.progress.note(&format!("imported {}; leases: {}", key_count(keys), ttls_s.len()));
     users.explain(&mut terminal.borrow_mut(), &report);
     if !report.revisions_kept {
-        old.progress.note(RENUMBERED);
+        source.progress.note(RENUMBERED);
     }
     ttls_s.into_iter().for_each(|(lease, ttl_s)| leases.adopt(lease, ttl_s));
     let target = Target::Mirror { id, steps: 0, revisions_kept: report.revisions_kept };
-    Ok(Follower::new(old, client, leases, target, revision))
+    Ok(Follower::new(source, client, leases, target, revision))
 }
 
 /// An import that is completely uploaded, but not committed yet.
@@ -155,31 +155,31 @@ struct Staged {
     commit: RestoreStep,
 }
 
-async fn stage(client: &KvClient, old: &Old<'_>, id: RestoreId) -> Result<Staged, CliError> {
+async fn stage(client: &KvClient, source: &SourceStore<'_>, id: RestoreId) -> Result<Staged, CliError> {
     // The revision is read before the leases are listed. A lease that is granted too late for the list then has no
     // key in the copy.
-    let revision = old.revision().await?;
-    let users = Users::read(old).await?;
-    let listed = old.optional(old.lease_ids().await)?.unwrap_or_else(|error| {
-        old.progress.note(&format!("warning: leases without keys are not copied: {error}"));
+    let revision = source.revision().await?;
+    let users = Users::read(source).await?;
+    let listed = source.optional(source.lease_ids().await)?.unwrap_or_else(|error| {
+        source.progress.note(&format!("warning: leases without keys are not copied: {error}"));
         Vec::new()
     });
-    let mut ttls_s = old.lease_ttls_s(listed).await?;
+    let mut ttls_s = source.lease_ttls_s(listed).await?;
     let leases =
         ttls_s.iter().map(|(id, ttl_s)| BackupLease { id: id.cast_signed(), ttl_s: *ttl_s }).collect();
     let sent = BackupCatalog { keeps_revisions: true, leases, ..users.catalog() };
-    sent.validate().map_err(|reason| old.failed(reason))?;
+    sent.validate().map_err(|reason| source.failed(reason))?;
     client.restore_step(&RestoreStep::begin(id, Revision(revision), false)).await?;
     catalog::send(client, id, &sent).await?;
-    let mut pages = Pages::new(old, revision, "import");
-    let mut steps = ChunkSteps::new(id, Revision(revision));
+    let (mut pages, mut steps) =
+        (Pages::new(source, revision, "import"), ChunkSteps::new(id, Revision(revision)));
     let mut keys = 0;
     while let Some(page) = pages.next().await? {
         for kv in page {
             let lease = kv.lease.cast_unsigned();
             if lease != 0 && !ttls_s.contains_key(&lease) {
                 // The lease was not listed, probably because it has ended since that revision.
-                ttls_s.insert(lease, old.lease_ttl_s(lease).await?.unwrap_or(TTL_MIN_S));
+                ttls_s.insert(lease, source.lease_ttl_s(lease).await?.unwrap_or(TTL_MIN_S));
             }
             let row = BackupRow {
                 key: &kv.key,
@@ -190,7 +190,7 @@ async fn stage(client: &KvClient, old: &Old<'_>, id: RestoreId) -> Result<Staged
                 lease_ttl_s: ttls_s.get(&lease).copied().unwrap_or(0),
                 value: &kv.value,
             };
-            if let Some(step) = steps.push(&row).map_err(|reason| old.failed(reason))? {
+            if let Some(step) = steps.push(&row).map_err(|reason| source.failed(reason))? {
                 client.restore_step(&step).await?;
             }
             keys += 1;
@@ -206,16 +206,17 @@ async fn stage(client: &KvClient, old: &Old<'_>, id: RestoreId) -> Result<Staged
 /// Copies all keys by ordinary writes.
 async fn copy_plainly<'c>(
     client: &'c KvClient,
-    old: &'c Old<'c>,
+    source: &'c SourceStore<'c>,
     leases: &'c Leases,
 ) -> Result<Follower<'c>, CliError> {
-    let revision = old.revision().await?;
-    let mut follower = Follower::new(old, client, leases, Target::Plain(plain::Writer::default()), revision);
-    let mut pages = Pages::new(old, revision, "import");
+    let revision = source.revision().await?;
+    let mut follower =
+        Follower::new(source, client, leases, Target::Plain(plain::Writer::default()), revision);
+    let mut pages = Pages::new(source, revision, "import");
     while let Some(page) = pages.next().await? {
         follower.put(page).await?;
     }
     leases.renew_all(client).await?;
-    follower.mend().await?;
+    follower.recopy_lost_keys().await?;
     Ok(follower)
 }

@@ -47,7 +47,7 @@ pub(super) struct Job {
     /// existed.
     witness: Witness,
     /// The environment variable that identifies the job's processes, as `NAME=VALUE`.
-    mark: String,
+    marker: String,
     /// The processes that the job had at its last signal. They stay known when their parents end.
     found: Vec<Process>,
     has_got_sigterm: bool,
@@ -57,14 +57,14 @@ pub(super) struct Job {
 impl Job {
     /// Starts a command, which gets SIGTERM if this process dies. The environment variable `marker` identifies the
     /// job's processes, even after their parents have exited.
-    pub(super) fn start(mut command: Command, mark: &str) -> Result<Self, CliError> {
+    pub(super) fn start(mut command: Command, marker: &str) -> Result<Self, CliError> {
         let job = format!("{}-{}", std::process::id(), aspen_model::clock::now_ms());
-        let child = spawn(command.env(mark, &job))
+        let child = spawn(command.env(marker, &job))
             .map_err(|source| CliError::Program { program: command.as_std().get_program().into(), source })?;
         Ok(Self {
             child,
             witness: Witness::start(),
-            mark: format!("{mark}={job}"),
+            marker: format!("{marker}={job}"),
             found: Vec::new(),
             has_got_sigterm: false,
             command_ended_at: None,
@@ -161,9 +161,9 @@ impl Job {
         self.take_trees(&mut others, &mut visit, |process| known.iter().any(|known| known.is(process)));
         // The search by the variable comes last, because reading the environment of a stuck process can block.
         let own_start = Process::read(std::process::id().cast_signed()).map_or(0, |own| own.start_time);
-        let mark = self.mark.clone();
+        let marker = self.marker.clone();
         self.take_trees(&mut others, &mut visit, |process| {
-            process.start_time >= own_start && process.has(&mark)
+            process.start_time >= own_start && process.has(&marker)
         });
     }
 

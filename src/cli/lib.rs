@@ -108,7 +108,7 @@ async fn run_command(mut cli: Cli, known: Option<KnownClusters>, mut terminal: T
             return Exit::Done;
         }
         let error = error.explain_ticket(token_file);
-        terminal.complain(&error, &reach);
+        terminal.print_error(&error, &reach);
         error.exit()
     })
 }
@@ -243,7 +243,7 @@ async fn dispatch(
             _ if globals.cluster_id.is_some() => Err(CliError::NewIdToInit),
             [address] => {
                 if !force {
-                    cluster::refuse_second(client, address).await?;
+                    cluster::refuse_second_cluster(client, address).await?;
                 }
                 cluster::init(client, known, address, terminal).await
             }

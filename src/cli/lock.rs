@@ -70,8 +70,8 @@ async fn run_locked(
         ttl_s: args.ttl,
         wait: args.wait,
     };
-    let mut held = match claim.acquire(client, terminal, signals).await? {
-        Ok(held) => held,
+    let mut guard = match claim.acquire(client, terminal, signals).await? {
+        Ok(guard) => guard,
         Err(signalled) => {
             terminal.note("the command was not run");
             return Ok(signalled);
@@ -79,12 +79,12 @@ async fn run_locked(
     };
     let (program, arguments) = args.command.split_first().expect("the command line asks for a command");
     let mut command = Command::new(program);
-    command.args(arguments).env("ASPEN_LOCK_KEY", OsStr::from_bytes(&held.key));
-    command.env("ASPEN_LOCK_REVISION", held.created.to_string());
+    command.args(arguments).env("ASPEN_LOCK_KEY", OsStr::from_bytes(&guard.key));
+    command.env("ASPEN_LOCK_REVISION", guard.created.to_string());
     let mut job = match Job::start(command, "UNDER_ASPEN_LOCK") {
         Ok(job) => job,
         Err(error) => {
-            held.release().await.ok();
+            guard.release().await.ok();
             return Err(error);
         }
     };
@@ -92,25 +92,25 @@ async fn run_locked(
     let exit = loop {
         let suspension = tokio::select! {
             biased;
-            event = attend(&mut job, signals, terminal) => match event? {
+            event = supervise(&mut job, signals, terminal) => match event? {
                 Break(exit) => break exit,
                 Continue(caught) => caught,
             },
-            source = held.lost_but_for(stop_timeout) => {
-                stop(&mut job, held.ends_at(), terminal).await;
+            source = guard.lost_but_for(stop_timeout) => {
+                stop(&mut job, guard.ends_at(), terminal).await;
                 return Err(CliError::Lost { name: readable(&name), source: source.into() });
             }
         };
         suspension.suspend();
         // After a long suspension, it is too late to renew the lease. The shell has resumed the job too, possibly
         // without the lock, so this is an error even if the job has succeeded.
-        if Instant::now() + stop_timeout >= held.ends_at() {
-            stop(&mut job, held.ends_at(), terminal).await;
+        if Instant::now() + stop_timeout >= guard.ends_at() {
+            stop(&mut job, guard.ends_at(), terminal).await;
             return Err(CliError::SuspendedTooLong { name: readable(&name) });
         }
         job.force(Signal::CONT).ok();
     };
-    let reason = match release(client, held, signals).await {
+    let reason = match release(client, guard, signals).await {
         Some(released) => released.err().map(|error| error.to_string()),
         None => Some("the cluster is not responding".to_owned()),
     };
@@ -130,7 +130,7 @@ async fn stop(job: &mut Job, lease_ends_at: Instant, terminal: &mut Terminal<'_>
 
 /// Forwards signals to a job. Returns `Break` when the job has exited, and `Continue` when it is suspended and this
 /// process must suspend too. It runs concurrently with the renewals, so no signal delays them.
-async fn attend(
+async fn supervise(
     job: &mut Job,
     signals: &mut Signals,
     terminal: &mut Terminal<'_>,
@@ -182,13 +182,13 @@ impl Claim {
         let leave = CancellationToken::new();
         let mut queued = Box::pin(self.queue(client, terminal, &leave));
         let caught = tokio::select! {
-            held = &mut queued => return held.map(Ok),
+            guard = &mut queued => return guard.map(Ok),
             caught = signals.next() => caught,
         };
         leave.cancel();
         let has_left = async {
             match queued.await {
-                Ok(held) => held.release().await.is_ok(),
+                Ok(guard) => guard.release().await.is_ok(),
                 Err(error) => matches!(error, CliError::LockHeld { .. }),
             }
         };
@@ -229,7 +229,7 @@ impl Claim {
         loop {
             let give_up = timeout(time_left(), leave.cancelled()).map(drop);
             match client.hold_or_resume(name, value, *ttl_s, &mut lease, give_up).await {
-                Ok(Ok(held)) => return Ok(held),
+                Ok(Ok(guard)) => return Ok(guard),
                 Ok(Err(holder)) => {
                     let action = if is_ordinary(&holder) { ORDINARY_KEY_ACTION } else { HELD_ACTION };
                     return Err(CliError::LockHeld {
@@ -264,10 +264,10 @@ fn describe(holder: &KeyValue) -> String {
 }
 
 /// Releases a lock or a leadership. Returns `None` if it gives up, which it does [`RELEASE_TIMEOUT`] after a signal.
-async fn release(client: &KvClient, held: Held, signals: &mut Signals) -> Option<Result<(), ClientError>> {
+async fn release(client: &KvClient, guard: Held, signals: &mut Signals) -> Option<Result<(), ClientError>> {
     // The read comes first, because it moves on from an unresponsive member after a second. The write then goes to
     // the member that answered.
-    let released = client.get(held.key.clone()).and_then(|_| held.release());
+    let released = client.get(guard.key.clone()).and_then(|_| guard.release());
     tokio::select! {
         released = Box::pin(released) => Some(released),
         () = signals.any().then(|()| tokio::time::sleep(RELEASE_TIMEOUT)) => None,
@@ -283,20 +283,20 @@ pub(super) async fn elect(
     let name = bytes(args.name);
     let mut signals = Signals::catch()?;
     let claim = Claim { name: name.clone(), value: bytes(args.value), ttl_s: args.ttl, wait: None };
-    let mut held = match claim.acquire(client, terminal, &mut signals).await? {
-        Ok(held) => held,
+    let mut guard = match claim.acquire(client, terminal, &mut signals).await? {
+        Ok(guard) => guard,
         Err(signalled) => return Ok(signalled),
     };
     terminal.result(
-        &serde_json::json!({ "key": readable(&held.key), "revision": held.created }),
-        &readable(&held.key),
+        &serde_json::json!({ "key": readable(&guard.key), "revision": guard.created }),
+        &readable(&guard.key),
     )?;
     terminal.flush()?;
     tokio::select! {
-        source = held.lost() => return Err(CliError::Lost { name: readable(&name), source: source.into() }),
+        source = guard.lost() => return Err(CliError::Lost { name: readable(&name), source: source.into() }),
         _ = signals.next() => {}
     }
-    if release(client, held, &mut signals).await.transpose()?.is_none() {
+    if release(client, guard, &mut signals).await.transpose()?.is_none() {
         terminal.note(&format!("could not resign; the leadership expires within {} s", args.ttl));
         return Ok(Exit::Unavailable);
     }

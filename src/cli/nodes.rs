@@ -129,18 +129,18 @@ pub(super) async fn node(
         NodeCommand::Snapshot { id } => {
             let id = names::id(client, id).await?;
             let made = client.snapshot_node(id).await?;
-            let sentence = match made.snapshot_index {
+            let message = match made.snapshot_index {
                 Some(index) => format!("node {id} has a snapshot up to entry {index}"),
                 None => format!("node {id} has no snapshot yet"),
             };
-            terminal.result(&made, &sentence)?;
+            terminal.result(&made, &message)?;
         }
         NodeCommand::CompactFiles { id } => {
             let id = names::id(client, id).await?;
             let done = client.compact_files_of(id).await?;
             let (before, after) = (ByteSize(done.before_bytes), ByteSize(done.after_bytes));
-            let sentence = format!("defragmented the state of node {id} from {before} to {after}");
-            terminal.result(&done, &sentence)?;
+            let message = format!("defragmented the state of node {id} from {before} to {after}");
+            terminal.result(&done, &message)?;
         }
         NodeCommand::Elect { id } => {
             let id = names::id(client, id).await?;
@@ -150,8 +150,8 @@ pub(super) async fn node(
         NodeCommand::LogFilter { id, filter } => {
             let id = names::id(client, id).await?;
             let set = client.set_log_filter_of(id, filter).await?;
-            let sentence = format!("the log filter of node {id} is now {} (was {})", set.filter, set.before);
-            terminal.result(&set, &sentence)?;
+            let message = format!("the log filter of node {id} is now {} (was {})", set.filter, set.before);
+            terminal.result(&set, &message)?;
         }
         NodeCommand::SupportBundle { id } => {
             let id = names::id(client, id).await?;

@@ -122,7 +122,7 @@ impl Terminal<'_> {
 
     /// Prints an error and its advice to the standard error. A failure to print is ignored, because it cannot be
     /// reported.
-    pub(super) fn complain(&mut self, error: &CliError, reach: &Reach) {
+    pub(super) fn print_error(&mut self, error: &CliError, reach: &Reach) {
         let mut body = error.body();
         let shown = |text: &str| printable::without_passwords_of_arguments(&reach.complete(text));
         (body.message, body.action) = (shown(&body.message), shown(&body.action));

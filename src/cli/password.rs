@@ -142,19 +142,19 @@ fn open_terminal() -> Option<File> {
 }
 
 fn ask(tty: &File, prompt: &str) -> Result<String, PasswordError> {
-    line_of(&read_unseen(tty, &printable::line(prompt))?)
+    line_of(&read_without_echo(tty, &printable::line(prompt))?)
 }
 
 /// Reads a line without echo. The result is empty after Ctrl-C or Ctrl-D.
-fn read_unseen(mut tty: &File, prompt: &str) -> io::Result<Vec<u8>> {
+fn read_without_echo(mut tty: &File, prompt: &str) -> io::Result<Vec<u8>> {
     let usual = tcgetattr(tty)?;
-    let mut unseen = usual.clone();
+    let mut without_echo = usual.clone();
     // Ctrl-C ends the line instead of the process, which would leave the echo off.
-    unseen.local_flags.remove(LocalFlags::ECHO | LocalFlags::ISIG);
-    unseen.local_flags.insert(LocalFlags::ICANON);
-    unseen.control_chars[SpecialCharacterIndices::VEOL as usize] =
+    without_echo.local_flags.remove(LocalFlags::ECHO | LocalFlags::ISIG);
+    without_echo.local_flags.insert(LocalFlags::ICANON);
+    without_echo.control_chars[SpecialCharacterIndices::VEOL as usize] =
         usual.control_chars[SpecialCharacterIndices::VINTR as usize];
-    tcsetattr(tty, SetArg::TCSANOW, &unseen)?;
+    tcsetattr(tty, SetArg::TCSANOW, &without_echo)?;
     let mut line = vec![0; TYPED_LINE_BYTES];
     let length = tty.write_all(prompt.as_bytes()).and_then(|()| tty.read(&mut line));
     tcsetattr(tty, SetArg::TCSANOW, &usual)?;

@@ -24,7 +24,7 @@ use self::plan::Plan;
 pub(super) use self::report::undo_command;
 pub(super) use self::selected::{carry_out, import};
 use super::args::RestoreArgs;
-use super::catalog::{self, give_up};
+use super::catalog::{self, abort_upload};
 use super::error::{CliError, Exit};
 use super::hints::Reach;
 use super::output::Terminal;
@@ -60,29 +60,29 @@ async fn replace_all(
     source: Source,
     args: RestoreArgs,
 ) -> Result<Exit, CliError> {
-    let whole = check_file(&source, &mut |note| terminal.note(note))?;
-    let id = begin(client, terminal, &whole, args.replace).await?;
+    let verified = check_file(&source, &mut |note| terminal.note(note))?;
+    let id = begin(client, terminal, &verified, args.replace).await?;
     let staged = tokio::select! {
-        staged = stage(client, &source, &whole.header, id, &args) => staged,
+        staged = stage(client, &source, &verified.header, id, &args) => staged,
         _ = tokio::signal::ctrl_c() => Err(CliError::Interrupted),
     };
     let plan = match staged {
         Ok(plan) => plan,
         Err(error) => {
-            give_up(client, id).await;
+            abort_upload(client, id).await;
             return Err(error);
         }
     };
-    let reply = match client.restore_step_with_report(&RestoreStep::commit(id, whole.totals)).await {
+    let reply = match client.restore_step_with_report(&RestoreStep::commit(id, verified.totals)).await {
         Ok(reply) => reply,
         Err(error) => {
             if !error.is_outcome_unknown() {
-                give_up(client, id).await;
+                abort_upload(client, id).await;
             }
             return Err(error.into());
         }
     };
-    print(terminal, source.path(), &whole, &reply)?;
+    print(terminal, source.path(), &verified, &reply)?;
     plan.explain(terminal, reply.report.as_ref());
     Ok(Exit::Done)
 }
@@ -91,10 +91,10 @@ async fn replace_all(
 async fn begin(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    whole: &Whole,
+    verified: &Whole,
     replace: bool,
 ) -> Result<RestoreId, CliError> {
-    let (id, revision) = (RestoreId::random(), whole.header.revision);
+    let (id, revision) = (RestoreId::random(), verified.header.revision);
     // The first attempt forbids replacing keys, because its refusal reports how many keys the cluster has.
     match client.restore_step(&RestoreStep::begin(id, revision, false)).await {
         Ok(_) if !replace => return Ok(id),
@@ -104,13 +104,13 @@ async fn begin(
             let number = |name| error.number(name).unwrap_or_default();
             let (keys, at) = (number("keys"), number("revision"));
             if !replace {
-                return Err(CliError::WouldReplace { keys, revision: at, backup_keys: whole.header.keys });
+                return Err(CliError::WouldReplace { keys, revision: at, backup_keys: verified.header.keys });
             }
             writeln!(
                 terminal.stderr,
                 "the cluster holds {} at revision {at}, which will be replaced by {}",
                 key_count(keys),
-                whole.describe()
+                verified.describe()
             )?;
         }
         Err(error) => return Err(error.into()),
@@ -151,10 +151,10 @@ async fn stage(
 
 async fn abort(client: &KvClient, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
     let reply = client.restore_step(&RestoreStep::abort(None)).await?;
-    let was_under_way = !reply.replayed;
+    let was_in_progress = !reply.replayed;
     if terminal.is_json() {
-        terminal.json(&serde_json::json!({ "aborted": was_under_way, "revision": reply.revision }))?;
-    } else if was_under_way {
+        terminal.json(&serde_json::json!({ "aborted": was_in_progress, "revision": reply.revision }))?;
+    } else if was_in_progress {
         terminal.line("aborted the restore and discarded its upload; the cluster's keys are unchanged")?;
     } else {
         terminal.line("no restore is in progress")?;
@@ -165,10 +165,10 @@ async fn abort(client: &KvClient, terminal: &mut Terminal<'_>) -> Result<Exit, C
 fn print(
     terminal: &mut Terminal<'_>,
     path: &Path,
-    whole: &Whole,
+    verified: &Whole,
     reply: &RestoreReplyForm,
 ) -> Result<(), CliError> {
-    let BackupHeader { keys, revision, .. } = whole.header;
+    let BackupHeader { keys, revision, .. } = verified.header;
     let now = reply.write.revision;
     if terminal.is_json() {
         let mut done =

@@ -82,7 +82,7 @@ impl Shell {
         match greeted.and_then(|()| self.read_commands(runtime, known, &mut terminal)) {
             Ok(()) => Exit::Done,
             Err(error) => {
-                self.complain(&mut terminal, &error);
+                self.print_error(&mut terminal, &error);
                 error.exit()
             }
         }
@@ -120,7 +120,7 @@ impl Shell {
             Err(error) if self.password.is_some() && error.code() == "unauthenticated" => {
                 return Err(error.into());
             }
-            Err(error) => self.complain(terminal, &error.into()),
+            Err(error) => self.print_error(terminal, &error.into()),
         }
         terminal.flush()
     }
@@ -159,7 +159,7 @@ impl Shell {
             match self.run_text(&program, &text, terminal) {
                 Ok(ControlFlow::Break(())) => return Ok(()),
                 Ok(ControlFlow::Continue(())) => {}
-                Err(error) => self.complain(terminal, &error),
+                Err(error) => self.print_error(terminal, &error),
             }
             // The prompt would erase output that has no final line end. A full row of spaces wraps to a new line only
             // after such output.
@@ -240,8 +240,8 @@ impl Shell {
         kept
     }
 
-    fn complain(&self, terminal: &mut Terminal<'_>, error: &CliError) {
-        terminal.complain(error, &Reach::of(&self.globals));
+    fn print_error(&self, terminal: &mut Terminal<'_>, error: &CliError) {
+        terminal.print_error(error, &Reach::of(&self.globals));
     }
 }
 

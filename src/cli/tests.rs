@@ -195,7 +195,7 @@ async fn range_goes_through_all_pages_at_one_revision() {
 }
 
 #[tokio::test]
-async fn delete_of_more_than_one_write_deletes_goes_on_until_nothing_is_left() {
+async fn delete_too_large_for_one_write_continues_until_nothing_is_left() {
     let answer = |path: &str, body: &Json| {
         if path == "/read" {
             return (200, json!({"revision": 8, "kvs": [kv(b"k1", b""), kv(b"k7", b"")], "more": true}));
@@ -228,7 +228,7 @@ async fn delete_of_more_than_one_write_deletes_goes_on_until_nothing_is_left() {
 }
 
 #[tokio::test]
-async fn every_key_is_deleted_only_where_that_is_said() {
+async fn deleting_every_key_requires_the_flag_all() {
     let run = run_on(|_, _| panic!("nothing must be sent"), &["del", "--prefix", ""], b"").await;
     assert_eq!(run.exit, Exit::Usage);
     assert!(run.stderr.contains(" del --all`"), "{}", run.stderr);
@@ -304,7 +304,7 @@ async fn member_list_is_an_array_with_three_roles() {
 }
 
 #[tokio::test]
-async fn promote_names_nobody_who_votes_already() {
+async fn promote_sends_only_the_promoted_members() {
     let answer = |path: &str, body: &Json| {
         assert_eq!((path, body), ("/change-membership", &json!({"promote": [4]})));
         (200, json!({"voters": [1, 2, 4], "learners": [3], "log_index": 12}))
@@ -336,14 +336,14 @@ async fn each_kind_of_failure_has_its_exit_code() {
 }
 
 #[tokio::test]
-async fn errors_are_json_where_json_was_asked_for() {
+async fn errors_are_json_if_json_was_asked_for() {
     let run = run_on(|_, _| refused(413, "too_many_ops"), &["--json", "put", "a", "1"], b"").await;
     let printed: Json = serde_json::from_str(&run.stderr).unwrap();
     assert_eq!(printed["error"]["code"], json!("too_many_ops"));
 }
 
 #[tokio::test]
-async fn cluster_is_made_of_one_node_that_was_named() {
+async fn init_bootstraps_only_one_named_node() {
     let answer = |_: &str, _: &Json| (200, cluster(&["leader"], "serving"));
     assert_eq!(run_on(answer, &["init"], b"").await.exit, Exit::Done);
     let late = |_: &str, _: &Json| (200, cluster(&["leader"], "no_leader"));
@@ -354,7 +354,7 @@ async fn cluster_is_made_of_one_node_that_was_named() {
 }
 
 #[tokio::test]
-async fn restore_that_may_replace_keys_may_do_so_also_where_they_came_since() {
+async fn restore_with_replace_also_covers_keys_written_after_it_began() {
     let steps = Arc::new(Mutex::new(Vec::new()));
     let sent = steps.clone();
     let answer = move |path: &str, body: &Json| {
@@ -428,7 +428,7 @@ fn words_on_the_command_line_are_taken_or_refused() {
 }
 
 #[tokio::test]
-async fn status_of_a_node_that_cannot_serve_is_printed_and_told_by_the_exit_code() {
+async fn status_of_a_node_that_cannot_serve_is_printed_and_sets_the_exit_code() {
     let answer = |_: &str, _: &Json| (200, cluster(&["follower"], "no_leader"));
     let run = run_on(answer, &["status"], b"").await;
     assert_eq!(run.exit, Exit::Unavailable);
@@ -437,7 +437,7 @@ async fn status_of_a_node_that_cannot_serve_is_printed_and_told_by_the_exit_code
 }
 
 #[tokio::test]
-async fn status_shows_each_node_by_its_own_word_or_since_when_there_is_none() {
+async fn status_shows_the_report_of_each_node_or_since_when_it_is_unreachable() {
     let report = json!({
         "version": "1.2.3", "uptime_s": 5, "state": "serving", "detail": "a sentence", "role": "leader",
         "term": 3, "leader": 1, "revision": 7, "last_log_index": 9, "committed_index": 9,
@@ -489,9 +489,9 @@ async fn operations_on_a_node_say_what_became_of_them() {
         (&["--json", "node", "snapshot", "2"], "{\"node_id\":2,\"snapshot_index\":9}\n"),
         (&["node", "support-bundle", "2"], "{\n  \"node_id\": 2\n}\n"),
     ];
-    for (command, sentence) in said {
+    for (command, expected_output) in said {
         let run = run_on(replies, command, b"").await;
-        assert_eq!((run.exit, run.stdout.as_str()), (Exit::Done, sentence), "{}", run.stderr);
+        assert_eq!((run.exit, run.stdout.as_str()), (Exit::Done, expected_output), "{}", run.stderr);
     }
     let run = run_on(replies, &["node", "show", "7"], b"").await;
     assert_eq!(run.exit, Exit::Unavailable);

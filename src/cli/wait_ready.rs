@@ -66,11 +66,11 @@ pub(super) async fn run(
         }
         Ok(())
     };
-    let silent = || "it does not answer".to_owned();
-    let mut reason = silent();
+    let unresponsive = || "it does not answer".to_owned();
+    let mut reason = unresponsive();
     let wait = async {
         let limit = Duration::from_millis(POLL_TIMEOUT_MS);
-        while let Err(found) = timeout(limit, poll()).await.unwrap_or_else(|_| Err(silent())) {
+        while let Err(found) = timeout(limit, poll()).await.unwrap_or_else(|_| Err(unresponsive())) {
             reason = found;
             sleep(Duration::from_millis(POLL_INTERVAL_MS)).await;
         }

@@ -185,7 +185,7 @@ impl Watcher<'_, '_> {
                     Err(error) if ["compacted", "future_revision"].contains(&error.code()) => return Ok(()),
                     Err(error) => self.outage.pause(self.terminal, error).await?,
                 },
-                current = Box::pin(next_reading(self.client, &self.range)) => {
+                current = Box::pin(poll_revision(self.client, &self.range)) => {
                     if watch.revision() < Some(due) {
                         self.terminal.note("the watch's member lags behind the cluster, so the command runs again");
                         watch.leave_member();
@@ -238,7 +238,7 @@ impl Watcher<'_, '_> {
 }
 
 /// Reads the cluster's revision after [`LAG_MAX`]. A member that lags gets it from the leader. The watch reports any outage.
-async fn next_reading(client: &KvClient, range: &KeyRange) -> Revision {
+async fn poll_revision(client: &KvClient, range: &KeyRange) -> Revision {
     // The request reads a watched key, because the client may have no permission for other keys.
     let request = RangeRequest { keys_only: true, ..RangeRequest::get(range.key.clone()) };
     loop {

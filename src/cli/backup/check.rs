@@ -21,22 +21,22 @@ pub(crate) fn check(terminal: &mut Terminal<'_>, args: &BackupArgs) -> Result<Ex
     if chain::is_chain(path) {
         return check_directory(terminal, args);
     }
-    let whole =
+    let verified =
         check_file(&Source::new(path, &args.source.access())?.read_once(), &mut |note| terminal.note(note))?;
     if terminal.is_json() {
-        terminal.json(&BackupSummary::new(&whole, path))?;
+        terminal.json(&BackupSummary::new(&verified, path))?;
         return Ok(Exit::Done);
     }
-    terminal.line(&format!("{} is intact: {}", path.display(), whole.describe()))?;
-    if whole.is_of_etcd() {
+    terminal.line(&format!("{} is intact: {}", path.display(), verified.describe()))?;
+    if verified.is_of_etcd() {
         return Ok(Exit::Done);
     }
-    let created = UNIX_EPOCH + Duration::from_millis(whole.header.origin.created_ms);
+    let created = UNIX_EPOCH + Duration::from_millis(verified.header.origin.created_ms);
     let age = match SystemTime::now().duration_since(created) {
         Ok(age) => format!("{} ago", HumanDuration(age)),
         Err(_) => "at a time that is in the future on this machine's clock".to_owned(),
     };
-    terminal.line(&format!("created by node {}, {age}", whole.header.origin.node_id))?;
+    terminal.line(&format!("created by node {}, {age}", verified.header.origin.node_id))?;
     Ok(Exit::Done)
 }
 
@@ -51,14 +51,14 @@ fn check_directory(terminal: &mut Terminal<'_>, args: &BackupArgs) -> Result<Exi
     };
     let Checked { holes, mut failure, backups } = chain::check(&args.file, &access, &mut |report| {
         print(line(report));
-        chains.push(form(report));
+        chains.push(to_json(report));
     })?;
     holes.iter().map(holes::line).for_each(&mut print);
     for path in &backups {
         match Source::new(path, &access).and_then(|source| check_file(&source, &mut |_| {})) {
-            Ok(whole) => {
-                print(format!("{} is intact: {}", path.display(), whole.describe()));
-                singles.push(json!(BackupSummary::new(&whole, path)));
+            Ok(verified) => {
+                print(format!("{} is intact: {}", path.display(), verified.describe()));
+                singles.push(json!(BackupSummary::new(&verified, path)));
             }
             Err(error) => {
                 print(error.to_string());
@@ -68,7 +68,7 @@ fn check_directory(terminal: &mut Terminal<'_>, args: &BackupArgs) -> Result<Exi
         }
     }
     if terminal.is_json() {
-        let holes = Vec::from_iter(holes.iter().map(holes::form));
+        let holes = Vec::from_iter(holes.iter().map(holes::to_json));
         printed = terminal.json(&json!({ "chains": chains, "holes": holes, "backups": singles }));
     }
     let printed = printed.and_then(|()| terminal.flush());
@@ -93,7 +93,7 @@ fn line(report: &Report<'_>) -> String {
     }
 }
 
-fn form(report: &Report<'_>) -> serde_json::Value {
+fn to_json(report: &Report<'_>) -> serde_json::Value {
     let id = report.chain.id;
     json!({
         "chain": report.name,

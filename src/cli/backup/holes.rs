@@ -8,7 +8,7 @@ pub(super) fn line(hole: &Hole) -> String {
     format!("hole after {} until {}: {}", describe(hole.from), describe(hole.to), hole.why)
 }
 
-pub(super) fn form(hole: &Hole) -> Value {
+pub(super) fn to_json(hole: &Hole) -> Value {
     json!({
         "cluster_id": hole.chain.cluster_id.to_string(),
         "from_revision": hole.from.revision.0,

@@ -24,7 +24,7 @@ pub(crate) async fn list(terminal: &mut Terminal<'_>, args: &BackupArgs) -> Resu
             let cluster_id = name.cluster_id.map(|id| id.to_string());
             json!({ "file": path(&name.text), "cluster_id": cluster_id, "bytes": bytes })
         });
-        let chains = chains.iter().map(|chain| chain_form(chain, &path(&chain::stem(chain.id)), &holes));
+        let chains = chains.iter().map(|chain| chain_to_json(chain, &path(&chain::stem(chain.id)), &holes));
         terminal.json(&backups.chain(chains).collect::<Vec<_>>())?;
         return Ok(Exit::Done);
     }
@@ -43,7 +43,7 @@ pub(crate) async fn list(terminal: &mut Terminal<'_>, args: &BackupArgs) -> Resu
     Ok(Exit::Done)
 }
 
-fn chain_form(chain: &Chain, path: &str, holes: &[Hole]) -> serde_json::Value {
+fn chain_to_json(chain: &Chain, path: &str, holes: &[Hole]) -> serde_json::Value {
     let (from, to) = (chain.id.base, chain.without_truncated().end());
     json!({
         "file": path,
@@ -55,7 +55,7 @@ fn chain_form(chain: &Chain, path: &str, holes: &[Hole]) -> serde_json::Value {
             "to_revision": to.revision.0,
             "to_ms": to.time_ms,
             "is_complete": chain.is_complete(),
-            "holes": Vec::from_iter(holes.iter().filter(|hole| hole.chain == chain.id).map(holes::form)),
+            "holes": Vec::from_iter(holes.iter().filter(|hole| hole.chain == chain.id).map(holes::to_json)),
         },
     })
 }

@@ -5,7 +5,7 @@ use aspen_model::{KeyValue, KvError, Request, limits};
 use bytesize::ByteSize;
 
 use super::pages::Pages;
-use super::source::Old;
+use super::source::SourceStore;
 use crate::catalog::Support;
 use crate::error::CliError;
 use crate::output::readable;
@@ -17,9 +17,13 @@ const SHOWN_KEY_MAX_BYTES: usize = 80;
 const COPIES_COUNT: u64 = 2;
 
 /// Refuses a source with a key that is too large, or with more data than a member has disk space for.
-pub(super) async fn fits(client: &KvClient, old: &Old<'_>, support: Support) -> Result<(), CliError> {
+pub(super) async fn fits(
+    client: &KvClient,
+    source: &SourceStore<'_>,
+    support: Support,
+) -> Result<(), CliError> {
     let (mut bytes, mut largest_bytes) = (0, 0);
-    let mut pages = Pages::new(old, old.revision().await?, "check");
+    let mut pages = Pages::new(source, source.revision().await?, "check");
     while let Some(page) = pages.next().await? {
         for kv in page {
             ensure_storable(&kv, support).map_err(|source| CliError::Uncopyable {
@@ -33,7 +37,7 @@ pub(super) async fn fits(client: &KvClient, old: &Old<'_>, support: Support) -> 
     }
     ensure_disk_space(client, COPIES_COUNT * bytes).await?;
     if largest_bytes > limits::REQUEST_MAX_BYTES {
-        old.progress.note(&format!(
+        source.progress.note(&format!(
             "the largest key takes {} with its value. Clients can write it again only if kv.max_request_bytes is set above that",
             ByteSize(largest_bytes as u64)
         ));
@@ -52,7 +56,7 @@ fn ensure_storable(kv: &KeyValue, support: Support) -> Result<(), KvError> {
 /// Checks the free disk space of each member that responds. A member that is down takes no part in the import.
 async fn ensure_disk_space(client: &KvClient, needed_bytes: u64) -> Result<(), CliError> {
     let overview = match client.overview().await {
-        Err(error) if crate::catalog::lacks_rights(&error) => return Ok(()),
+        Err(error) if crate::catalog::lacks_permission(&error) => return Ok(()),
         overview => overview?,
     };
     let others =

@@ -9,8 +9,8 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::leases::{Leases, TTL_MIN_S};
-use super::source::Old;
-use super::watch::{Batch, OldWatch};
+use super::source::SourceStore;
+use super::watch::{Batch, SourceWatch};
 use super::{Interrupts, RENUMBERED, plain};
 use crate::error::CliError;
 
@@ -42,8 +42,8 @@ pub(super) enum Target {
 }
 
 pub(super) struct Follower<'c> {
-    old: &'c Old<'c>,
-    new: &'c KvClient,
+    source: &'c SourceStore<'c>,
+    client: &'c KvClient,
     leases: &'c Leases,
     target: Target,
     /// The source's revision of the last change that was copied.
@@ -62,13 +62,13 @@ struct Ended {
 
 impl<'c> Follower<'c> {
     pub(super) fn new(
-        old: &'c Old<'c>,
-        new: &'c KvClient,
+        source: &'c SourceStore<'c>,
+        client: &'c KvClient,
         leases: &'c Leases,
         target: Target,
         copied: u64,
     ) -> Self {
-        Self { old, new, leases, target, copied, is_partial: false }
+        Self { source, client, leases, target, copied, is_partial: false }
     }
 
     /// The source's revision up to which all changes are copied.
@@ -79,13 +79,12 @@ impl<'c> Follower<'c> {
     /// Copies changes as they arrive. After an interrupt, it catches up with the source's current revision, and
     /// returns.
     pub(super) async fn follow(&mut self, mut interrupts: Interrupts) -> Result<(), CliError> {
-        let old = self.old;
-        let stop = Notify::new();
-        old.outlast_outages();
+        let (source, stop) = (self.source, Notify::new());
+        source.outlast_outages();
         let interrupted_twice = async {
             interrupts.next().await;
             // The mirror may be waiting for the source.
-            old.fail_fast();
+            source.fail_fast();
             stop.notify_one();
             // A launcher such as `timeout` can deliver one interrupt twice.
             let first = Instant::now();
@@ -95,13 +94,13 @@ impl<'c> Follower<'c> {
         };
         tokio::select! {
             mirrored = self.mirror(&stop) => mirrored,
-            () = interrupted_twice => Err(old.failed("the import was interrupted again before it had caught up")),
+            () = interrupted_twice => Err(source.failed("the import was interrupted again before it had caught up")),
         }
     }
 
     async fn mirror(&mut self, stop: &Notify) -> Result<(), CliError> {
-        let mut watch = OldWatch::new(self.old, self.copied + 1).await?;
-        let progress = &self.old.progress;
+        let mut watch = SourceWatch::new(self.source, self.copied + 1).await?;
+        let progress = &self.source.progress;
         progress.note("mirroring changes. To switch over, stop the applications, interrupt this command, and then start them against this cluster");
         let mut syncs = tokio::time::interval_at(Instant::now() + LEASE_SYNC_INTERVAL, LEASE_SYNC_INTERVAL);
         syncs.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -115,8 +114,8 @@ impl<'c> Follower<'c> {
         loop {
             progress.mirrored(self.revision());
             tokio::select! {
-                batch = watch.next(self.old) => self.take(batch?).await?,
-                () = self.leases.some_lost() => self.mend().await?,
+                batch = watch.next(self.source) => self.take(batch?).await?,
+                () = self.leases.some_lost() => self.recopy_lost_keys().await?,
                 _ = syncs.tick() => {
                     if self.revision() >= ended.by_revision {
                         self.revoke(&ended).await?;
@@ -136,33 +135,32 @@ impl<'c> Follower<'c> {
         matches!(self.target, Target::Mirror { revisions_kept: true, .. })
     }
 
-    async fn catch_up(&mut self, watch: &mut OldWatch) -> Result<(), CliError> {
-        let old = self.old;
-        let ended = self.compare_leases().await?;
+    async fn catch_up(&mut self, watch: &mut SourceWatch) -> Result<(), CliError> {
+        let (source, ended) = (self.source, self.compare_leases().await?);
         let last = ended.by_revision;
         let rest = async {
             while self.revision() < last {
-                self.take(watch.next(old).await?).await?;
+                self.take(watch.next(source).await?).await?;
             }
             Ok::<_, CliError>(())
         };
         let late = || format!("the import did not catch up with revision {last} within {CATCH_UP_TIMEOUT:?}");
-        tokio::time::timeout(CATCH_UP_TIMEOUT, rest).await.map_err(|_| old.failed(late()))??;
+        tokio::time::timeout(CATCH_UP_TIMEOUT, rest).await.map_err(|_| source.failed(late()))??;
         self.revoke(&ended).await?;
-        self.leases.renew_all(self.new).await?;
-        self.mend().await
+        self.leases.renew_all(self.client).await?;
+        self.recopy_lost_keys().await
     }
 
     /// Grants the leases that only the source has, and finds those that it has ended.
     async fn compare_leases(&self) -> Result<Ended, CliError> {
         // If the source refuses to list its leases, the user was already warned during the initial copy.
-        let listed = self.old.optional(self.old.lease_ids().await)?.ok().map(BTreeSet::from_iter);
-        let by_revision = self.old.revision().await?;
+        let listed = self.source.optional(self.source.lease_ids().await)?.ok().map(BTreeSet::from_iter);
+        let by_revision = self.source.revision().await?;
         let Some(listed) = listed else { return Ok(Ended { leases: Vec::new(), by_revision }) };
         if matches!(self.target, Target::Mirror { .. }) {
             let missing = listed.iter().copied().filter(|lease| !self.leases.has(*lease)).collect();
-            for (lease, ttl_s) in self.old.lease_ttls_s(missing).await? {
-                self.leases.grant(self.new, lease, ttl_s).await?;
+            for (lease, ttl_s) in self.source.lease_ttls_s(missing).await? {
+                self.leases.grant(self.client, lease, ttl_s).await?;
             }
         }
         let leases = self.leases.ids().into_iter().filter(|lease| !listed.contains(lease)).collect();
@@ -170,7 +168,7 @@ impl<'c> Follower<'c> {
     }
 
     async fn revoke(&self, ended: &Ended) -> Result<(), CliError> {
-        Ok(self.leases.revoke_unused(self.new, &ended.leases).await?)
+        Ok(self.leases.revoke_unused(self.client, &ended.leases).await?)
     }
 
     async fn take(&mut self, Batch { events, revision, is_partial }: Batch) -> Result<(), CliError> {
@@ -190,25 +188,25 @@ impl<'c> Follower<'c> {
         let leases: BTreeSet<u64> = leases.filter(|lease| *lease != 0).collect();
         for _ in 0..ATTEMPTS_MAX_COUNT {
             for lease in leases.iter().filter(|lease| !self.leases.has(**lease)) {
-                let ttl_s = self.old.lease_ttl_s(*lease).await?.unwrap_or(TTL_MIN_S);
-                self.leases.grant(self.new, *lease, ttl_s).await?;
+                let ttl_s = self.source.lease_ttl_s(*lease).await?.unwrap_or(TTL_MIN_S);
+                self.leases.grant(self.client, *lease, ttl_s).await?;
             }
             match self.send(&events).await {
                 Err(CliError::Client(error)) if error.code() == "lease_not_found" => {
-                    self.leases.renew_each(self.new, leases.iter().copied()).await?;
+                    self.leases.renew_each(self.client, leases.iter().copied()).await?;
                 }
                 sent => return sent,
             }
         }
-        Err(self.old.failed(LEASES_TOO_SHORT))
+        Err(self.source.failed(LEASES_TOO_SHORT))
     }
 
     async fn send(&mut self, events: &[Event]) -> Result<(), CliError> {
         match &mut self.target {
-            Target::Plain(writer) => writer.write(self.new, events).await,
+            Target::Plain(writer) => writer.write(self.client, events).await,
             Target::Mirror { id, steps, revisions_kept } => {
                 let step = RestoreStep::mirror(*id, *steps, events.to_vec());
-                let report = self.new.restore_step_with_report(&step).await?.report.unwrap_or_default();
+                let report = self.client.restore_step_with_report(&step).await?.report.unwrap_or_default();
                 if report.changed_in_both {
                     return Err(CliError::ChangedInBoth);
                 }
@@ -219,7 +217,7 @@ impl<'c> Follower<'c> {
     }
 
     /// Copies the keys of lost leases again. The destination cluster deleted them when their leases expired there.
-    pub(super) async fn mend(&mut self) -> Result<(), CliError> {
+    pub(super) async fn recopy_lost_keys(&mut self) -> Result<(), CliError> {
         for _ in 0..ATTEMPTS_MAX_COUNT {
             let lost = self.leases.take_lost();
             if lost.is_empty() {
@@ -228,15 +226,18 @@ impl<'c> Follower<'c> {
             for lease in lost {
                 // If a key was attached to the lease or detached from it after the copied revision, the watch
                 // delivers that change later.
-                for key in self.old.lease_keys(lease).await? {
-                    if let Some(kv) =
-                        self.old.key(key, self.copied).await?.filter(|kv| kv.lease.cast_unsigned() == lease)
+                for key in self.source.lease_keys(lease).await? {
+                    if let Some(kv) = self
+                        .source
+                        .key(key, self.copied)
+                        .await?
+                        .filter(|kv| kv.lease.cast_unsigned() == lease)
                     {
                         self.put(vec![kv]).await?;
                     }
                 }
             }
         }
-        Err(self.old.failed(LEASES_TOO_SHORT))
+        Err(self.source.failed(LEASES_TOO_SHORT))
     }
 }

@@ -25,9 +25,9 @@ const RENEWALS_PER_TTL: u32 = 3;
 pub(super) const TTL_MIN_S: u64 = 2;
 
 /// Pause between two checks for leases that are due for renewal.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-const _: () = assert!(LOOK_INTERVAL.as_millis() * 4 < TTL_MIN_S as u128 * 1_000 / RENEWALS_PER_TTL as u128);
+const _: () = assert!(POLL_INTERVAL.as_millis() * 4 < TTL_MIN_S as u128 * 1_000 / RENEWALS_PER_TTL as u128);
 
 #[derive(Default)]
 pub(super) struct Leases {
@@ -97,7 +97,7 @@ impl Leases {
     ///
     /// # Errors
     /// The errors of the work, and the first failed renewal, which ends the work. A lease that has ended is no failure.
-    pub(super) async fn kept_during<T>(
+    pub(super) async fn renew_during<T>(
         &self,
         client: &KvClient,
         work: impl Future<Output = Result<T, CliError>>,
@@ -110,8 +110,8 @@ impl Leases {
 
     /// Renews each lease when it is due. Returns only if a renewal fails, with that error.
     async fn keep(&self, client: &KvClient) -> ClientError {
-        let looks = stream::repeat(()).then(|()| tokio::time::sleep(LOOK_INTERVAL));
-        let due = looks.flat_map(|()| stream::iter(self.due())).map(Ok);
+        let polls = stream::repeat(()).then(|()| tokio::time::sleep(POLL_INTERVAL));
+        let due = polls.flat_map(|()| stream::iter(self.due())).map(Ok);
         let renewals = due.try_for_each_concurrent(RENEWALS_MAX_COUNT, |lease| self.renew(client, lease));
         renewals.await.expect_err("the looks have no end")
     }

@@ -10,7 +10,7 @@
 use aspen_model::{KeyRange, KeyValue, RangeResponse, next_key};
 use bytes::Bytes;
 
-use super::source::Old;
+use super::source::SourceStore;
 use crate::error::CliError;
 
 /// Key limit of the first page, and of the retry after a page was too large. This many of etcd's largest values (by
@@ -28,7 +28,7 @@ const PAGE_BYTES: u64 = 2 * 1024 * 1024;
 const RANGE_MAX_PAGES: u64 = 16;
 
 pub(super) struct Pages<'o> {
-    old: &'o Old<'o>,
+    source: &'o SourceStore<'o>,
     revision: u64,
     what: &'static str,
     /// The key at which the next page starts, or `None` after the last page.
@@ -42,11 +42,10 @@ pub(super) struct Pages<'o> {
 }
 
 impl<'o> Pages<'o> {
-    pub(super) fn new(old: &'o Old<'o>, revision: u64, what: &'static str) -> Self {
-        let from = Some(KeyRange::all().key);
-        let limit = PAGE_FIRST_KEYS;
+    pub(super) fn new(source: &'o SourceStore<'o>, revision: u64, what: &'static str) -> Self {
+        let (from, limit) = (Some(KeyRange::all().key), PAGE_FIRST_KEYS);
         Self {
-            old,
+            source,
             revision,
             what,
             from,
@@ -71,10 +70,10 @@ impl<'o> Pages<'o> {
                 return Ok(Some(page.kvs));
             }
         }
-        self.old.progress.clear();
+        self.source.progress.clear();
         match self.total_keys.filter(|total| self.read_keys < *total) {
             Some(total) => {
-                Err(self.old.failed(format!("it counts {total} keys, but returned {}", self.read_keys)))
+                Err(self.source.failed(format!("it counts {total} keys, but returned {}", self.read_keys)))
             }
             None => Ok(None),
         }
@@ -82,11 +81,11 @@ impl<'o> Pages<'o> {
 
     async fn read(&mut self, range: &KeyRange) -> Result<RangeResponse, CliError> {
         loop {
-            match self.old.page(range.clone(), self.revision, self.limit).await? {
+            match self.source.page(range.clone(), self.revision, self.limit).await? {
                 Some(page) => return Ok(page),
                 None if self.limit > PAGE_FIRST_KEYS => self.limit = PAGE_FIRST_KEYS,
                 None if self.limit > 1 => self.limit = 1,
-                None => return Err(self.old.failed("it has a key whose value is too large")),
+                None => return Err(self.source.failed("it has a key whose value is too large")),
             }
         }
     }
@@ -96,7 +95,7 @@ impl<'o> Pages<'o> {
         if page.more {
             let last = page.kvs.last().filter(|last| last.key >= range.key);
             let last =
-                last.ok_or_else(|| self.old.failed("it reports more keys, but does not return them"))?;
+                last.ok_or_else(|| self.source.failed("it reports more keys, but does not return them"))?;
             self.from = Some(next_key(&last.key));
             self.prefix_bytes += usize::from(page.count.cast_unsigned() > RANGE_MAX_PAGES * self.limit);
         } else if range.range_end != KeyRange::all().range_end {
@@ -113,7 +112,7 @@ impl<'o> Pages<'o> {
         self.read_keys += keys;
         self.read_bytes += bytes;
         let total_keys = *self.total_keys.get_or_insert(page.count.cast_unsigned());
-        self.old.progress.pass(self.what, self.read_keys, total_keys, self.read_bytes);
+        self.source.progress.pass(self.what, self.read_keys, total_keys, self.read_bytes);
         self.limit = (PAGE_BYTES * keys / bytes.max(1)).clamp(1, PAGE_MAX_KEYS.min(4 * self.limit));
     }
 }

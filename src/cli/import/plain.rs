@@ -26,7 +26,7 @@ struct Written {
     /// The revision of the write in the destination cluster.
     revision: i64,
     /// The key was set without a lease, so it cannot disappear by itself.
-    lasts: bool,
+    is_permanent: bool,
 }
 
 impl Writer {
@@ -41,10 +41,10 @@ impl Writer {
                 return Err(CliError::ChangedInBoth);
             }
             for event in first {
-                let lasts = event.r#type() == EventType::Put && kv(event).lease == 0;
+                let is_permanent = event.r#type() == EventType::Put && kv(event).lease == 0;
                 // A clone would keep the whole response in memory.
                 let key = Bytes::copy_from_slice(&kv(event).key);
-                self.0.insert(key, Written { revision: reply.revision, lasts });
+                self.0.insert(key, Written { revision: reply.revision, is_permanent });
             }
         }
         Ok(())
@@ -52,9 +52,9 @@ impl Writer {
 
     /// Builds a comparison that succeeds if a key is as this import left it. A key with a lease may also be gone.
     fn unchanged_by_others(&self, key: &Bytes) -> Compare {
-        let Written { revision, lasts } = self.0.get(key).copied().unwrap_or_default();
+        let Written { revision, is_permanent } = self.0.get(key).copied().unwrap_or_default();
         let (result, operand) =
-            if lasts { (CompareResult::Equal, revision) } else { (CompareResult::Less, revision + 1) };
+            if is_permanent { (CompareResult::Equal, revision) } else { (CompareResult::Less, revision + 1) };
         Compare::new(key.clone(), result, TargetUnion::ModRevision(operand))
     }
 }

@@ -58,7 +58,7 @@ const COMPACTED_ACTION: &str =
 const REPLACED_ACTION: &str = "check that the source has the right data, and import it into a new cluster";
 
 /// The client for the source of an import.
-pub(super) struct Old<'t> {
+pub(super) struct SourceStore<'t> {
     connector: AnyConnector,
     address: Address,
     pub(super) url: String,
@@ -75,14 +75,14 @@ pub(super) struct Old<'t> {
     unavailable_since: Cell<Option<Instant>>,
 }
 
-impl<'t> Old<'t> {
+impl<'t> SourceStore<'t> {
     /// Reads the files that the flags name, and opens no connection.
     pub(super) fn new(
         args: &ImportArgs,
         globals: &Globals,
         progress: Progress<'t>,
     ) -> Result<Self, CliError> {
-        let old = args.old.as_ref().expect("a URL is required without --file");
+        let source = args.old.as_ref().expect("a URL is required without --file");
         let password = args.source_password_file.as_deref().map(|path| secret_file::read_once(path, None));
         let identity =
             args.source_cert.clone().map(|cert| (cert.clone(), args.source_cert_key.clone().unwrap_or(cert)));
@@ -92,9 +92,9 @@ impl<'t> Old<'t> {
             identity: identity.or(shared.identity),
         };
         Ok(Self {
-            connector: AnyConnector(Connector::for_grpc(&files, old).map_err(CliError::SourceTlsFile)?),
-            address: old.clone(),
-            url: old.to_string(),
+            connector: AnyConnector(Connector::for_grpc(&files, source).map_err(CliError::SourceTlsFile)?),
+            address: source.clone(),
+            url: source.to_string(),
             login: args.source_user.clone().zip(password.transpose()?),
             connection: Mutex::default(),
             history: History::default(),

@@ -9,7 +9,7 @@ use aspen_model::messages::etcdserverpb::{
     AuthUserGetResponse, AuthUserListRequest, AuthUserListResponse,
 };
 
-use super::source::Old;
+use super::source::SourceStore;
 use crate::catalog;
 use crate::error::CliError;
 use crate::output::Terminal;
@@ -21,8 +21,11 @@ pub(super) struct Users {
 }
 
 impl Users {
-    pub(super) async fn read(old: &Old<'_>) -> Result<Self, CliError> {
-        Ok(Self { found: old.optional(read(old).await)?, is_auth_enabled: old.is_auth_enabled().await })
+    pub(super) async fn read(source: &SourceStore<'_>) -> Result<Self, CliError> {
+        Ok(Self {
+            found: source.optional(read(source).await)?,
+            is_auth_enabled: source.is_auth_enabled().await,
+        })
     }
 
     /// Returns the users and roles to copy. Authentication stays disabled, because no user could log in without a
@@ -46,26 +49,26 @@ impl Users {
     }
 }
 
-async fn read(old: &Old<'_>) -> Result<BackupCatalog, CliError> {
+async fn read(source: &SourceStore<'_>) -> Result<BackupCatalog, CliError> {
     let mut found = BackupCatalog::default();
-    let AuthUserListResponse { users, .. } = old.ask("Auth/UserList", &AuthUserListRequest {}).await?;
+    let AuthUserListResponse { users, .. } = source.ask("Auth/UserList", &AuthUserListRequest {}).await?;
     for name in users {
         let AuthUserGetResponse { roles, .. } =
-            old.ask("Auth/UserGet", &AuthUserGetRequest { name: name.clone() }).await?;
+            source.ask("Auth/UserGet", &AuthUserGetRequest { name: name.clone() }).await?;
         found.users.push(User { name: name.into(), roles, ..User::default() });
     }
-    let AuthRoleListResponse { roles, .. } = old.ask("Auth/RoleList", &AuthRoleListRequest {}).await?;
+    let AuthRoleListResponse { roles, .. } = source.ask("Auth/RoleList", &AuthRoleListRequest {}).await?;
     for name in roles {
         let AuthRoleGetResponse { perm: mut key_permission, .. } =
-            old.ask("Auth/RoleGet", &AuthRoleGetRequest { role: name.clone() }).await?;
+            source.ask("Auth/RoleGet", &AuthRoleGetRequest { role: name.clone() }).await?;
         if key_permission.iter().any(|permission| Type::try_from(permission.perm_type).is_err()) {
-            return Err(old.failed("a role has a permission of an unknown type"));
+            return Err(source.failed("a role has a permission of an unknown type"));
         }
         // A permission with an empty key or an empty range grants nothing in etcd. Aspen would read an empty key as
         // the smallest key, and would refuse an empty range.
         key_permission.retain(|permission| !permission.key.is_empty() && !permission.range().is_empty());
         found.roles.push(Role { name: name.into(), key_permission });
     }
-    found.validate().map_err(|reason| old.failed(reason))?;
+    found.validate().map_err(|reason| source.failed(reason))?;
     Ok(found)
 }

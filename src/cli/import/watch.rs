@@ -11,7 +11,7 @@ use aspen_model::{Event, KeyRange, KeyValue, RangeResponse, limits};
 
 use super::grpc::{Connection, Failure, Responses};
 use super::history::{RANGE, probe};
-use super::source::{Old, RETRY_PAUSE};
+use super::source::{RETRY_PAUSE, SourceStore};
 use crate::error::CliError;
 
 /// Size at which a batch is full. It ends with the last revision that fits.
@@ -32,7 +32,7 @@ pub(super) struct Batch {
     pub(super) is_partial: bool,
 }
 
-pub(super) struct OldWatch {
+pub(super) struct SourceWatch {
     /// Absent after the stream broke.
     responses: Option<Responses<WatchResponse>>,
     received: Received,
@@ -50,27 +50,27 @@ struct Received {
     repeated_count: usize,
 }
 
-impl OldWatch {
-    pub(super) async fn new(old: &Old<'_>, from: u64) -> Result<Self, CliError> {
+impl SourceWatch {
+    pub(super) async fn new(source: &SourceStore<'_>, from: u64) -> Result<Self, CliError> {
         let received = Received { revision: from.cast_signed(), ..Received::default() };
-        Ok(Self { responses: Some(open(old, received.revision).await?), received })
+        Ok(Self { responses: Some(open(source, received.revision).await?), received })
     }
 
     /// Waits for the next batch, without a timeout. This is cancel-safe.
-    pub(super) async fn next(&mut self, old: &Old<'_>) -> Result<Batch, CliError> {
+    pub(super) async fn next(&mut self, source: &SourceStore<'_>) -> Result<Batch, CliError> {
         loop {
             if let Some(batch) = self.received.take_batch() {
                 return Ok(batch);
             }
             let Some(responses) = &mut self.responses else {
                 tokio::time::sleep(RETRY_PAUSE).await;
-                self.responses = Some(open(old, self.received.revision).await?);
+                self.responses = Some(open(source, self.received.revision).await?);
                 self.received.expect_repetition();
                 continue;
             };
             match responses.next().await.and_then(validate) {
                 Ok(response) => {
-                    response.events.iter().map(kv).for_each(|kv| old.history.record(kv, kv.mod_revision));
+                    response.events.iter().map(kv).for_each(|kv| source.history.record(kv, kv.mod_revision));
                     self.received.add(response);
                 }
                 Err(
@@ -81,18 +81,18 @@ impl OldWatch {
                 ) => {
                     self.responses = None;
                 }
-                Err(failure) => return Err(old.error(&failure)),
+                Err(failure) => return Err(source.error(&failure)),
             }
         }
     }
 }
 
 /// Returns a stream whose creation the source has confirmed.
-async fn open(old: &Old<'_>, start_revision: i64) -> Result<Responses<WatchResponse>, CliError> {
+async fn open(source: &SourceStore<'_>, start_revision: i64) -> Result<Responses<WatchResponse>, CliError> {
     let KeyRange { key, range_end } = KeyRange::all();
     let create = WatchCreateRequest { key, range_end, start_revision, fragment: true, ..Default::default() };
     let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-    let opened = old.retry(async |connection: &Connection| {
+    let opened = source.retry(async |connection: &Connection| {
         // This read fails if the start revision is that of the last compaction. Older etcds would accept a watch from
         // there, but leave out the deletions of that revision.
         connection.call::<RangeResponse>(RANGE, &probe(start_revision - 1)).await?;
@@ -102,7 +102,7 @@ async fn open(old: &Old<'_>, start_revision: i64) -> Result<Responses<WatchRespo
             _ => Err(Failure::Refused("it did not confirm the watch".to_owned())),
         }
     });
-    opened.await.map_err(|failure| old.error(&failure))
+    opened.await.map_err(|failure| source.error(&failure))
 }
 
 fn validate(response: WatchResponse) -> Result<WatchResponse, Failure> {
@@ -152,21 +152,20 @@ impl Received {
 
 /// How many events the next batch has, and whether it ends inside a revision; none if more events are needed first.
 fn next_batch(events: &VecDeque<Event>, is_fragment: bool) -> Option<(usize, bool)> {
-    let mut whole_count = 0;
-    let mut bytes = 0;
+    let (mut complete_count, mut bytes) = (0, 0);
     for (count, event) in events.iter().enumerate() {
         if count > 0 && kv(&events[count - 1]).mod_revision != kv(event).mod_revision {
-            whole_count = count;
+            complete_count = count;
         }
         bytes += kv(event).key.len() + kv(event).value.len() + limits::KV_OVERHEAD_BYTES;
-        if whole_count > 0 && bytes > BATCH_BYTES {
-            return Some((whole_count, false));
+        if complete_count > 0 && bytes > BATCH_BYTES {
+            return Some((complete_count, false));
         }
         if count > 0 && bytes > REVISION_MAX_BYTES {
             return Some((count, true));
         }
     }
-    let count = if is_fragment { whole_count } else { events.len() };
+    let count = if is_fragment { complete_count } else { events.len() };
     (count > 0).then_some((count, false))
 }
 

@@ -29,7 +29,7 @@ pub(super) async fn run(
     drop(reader);
     warn_of_conversion(terminal, source);
     if let Err(error) = catalog::probe(client).await
-        && (catalog::lacks_rights(&error)
+        && (catalog::lacks_permission(&error)
             || error.is_unavailable()
             || error.code() == "unsupported_by_backend")
     {

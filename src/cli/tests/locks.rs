@@ -19,7 +19,7 @@ fn answer(path: &str, _: &Json) -> (u16, Json) {
 }
 
 #[tokio::test]
-async fn command_is_told_to_end_before_its_lease_can_end_and_is_killed_then() {
+async fn command_gets_sigterm_before_its_lease_can_end_and_is_killed_then() {
     let dir = tempfile::tempdir().unwrap();
     let told = dir.path().join("told");
     let stubborn = "trap 'echo told > \"$0\"' TERM; while :; do sleep 0.05; done";

@@ -44,7 +44,7 @@ async fn a_wildcard_is_not_shown_as_the_client_address_of_a_member() {
 }
 
 #[tokio::test]
-async fn releases_that_report_the_same_version_are_told_apart_except_in_json() {
+async fn releases_that_report_the_same_version_are_distinguished_except_in_json() {
     let vitals = json!({"leader_priority": 1, "is_stopping": false, "clock_ms": 0});
     for (reported, cluster_version, vitals, shown) in [
         ("0.1.0", None, None, "0.1.0"),
