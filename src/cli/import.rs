@@ -171,8 +171,8 @@ async fn stage(client: &KvClient, source: &SourceStore<'_>, id: RestoreId) -> Re
     sent.validate().map_err(|reason| source.failed(reason))?;
     client.restore_step(&RestoreStep::begin(id, Revision(revision), false)).await?;
     catalog::send(client, id, &sent).await?;
-    let (mut pages, mut steps) =
-        (Pages::new(source, revision, "import"), ChunkSteps::new(id, Revision(revision)));
+    let mut pages = Pages::new(source, revision, "import");
+    let mut steps = ChunkSteps::new(id, Revision(revision));
     let mut keys = 0;
     while let Some(page) = pages.next().await? {
         for kv in page {

@@ -94,7 +94,8 @@ async fn begin(
     verified: &Whole,
     replace: bool,
 ) -> Result<RestoreId, CliError> {
-    let (id, revision) = (RestoreId::random(), verified.header.revision);
+    let id = RestoreId::random();
+    let revision = verified.header.revision;
     // The first attempt forbids replacing keys, because its refusal reports how many keys the cluster has.
     match client.restore_step(&RestoreStep::begin(id, revision, false)).await {
         Ok(_) if !replace => return Ok(id),

@@ -158,7 +158,9 @@ impl Etcd {
             let news = stopping.run_until_cancelled(changes.next()).await;
             match news.ok_or_else(Refusal::stopping)?? {
                 // If the deletion was compacted, the caller notices it when it reads the queue again.
-                Notification::Changes { .. } | Notification::Large { .. } | Notification::Compacted { .. } => return Ok(()),
+                Notification::Changes { .. }
+                | Notification::Large { .. }
+                | Notification::Compacted { .. } => return Ok(()),
                 Notification::Progress { .. } => {}
             }
         }

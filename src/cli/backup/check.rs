@@ -41,8 +41,10 @@ pub(crate) fn check(terminal: &mut Terminal<'_>, args: &BackupArgs) -> Result<Ex
 }
 
 fn check_directory(terminal: &mut Terminal<'_>, args: &BackupArgs) -> Result<Exit, CliError> {
-    let (access, mut chains, mut singles, mut printed) =
-        (args.source.access(), Vec::new(), Vec::new(), Ok(()));
+    let access = args.source.access();
+    let mut chains = Vec::new();
+    let mut singles = Vec::new();
+    let mut printed = Ok(());
     // The check continues after a printing error, so that the exit code still reports a corrupt backup.
     let mut print = |line: String| {
         if !terminal.is_json() && printed.is_ok() {

@@ -43,7 +43,8 @@ pub(super) struct Pages<'o> {
 
 impl<'o> Pages<'o> {
     pub(super) fn new(source: &'o SourceStore<'o>, revision: u64, what: &'static str) -> Self {
-        let (from, limit) = (Some(KeyRange::all().key), PAGE_FIRST_KEYS);
+        let from = Some(KeyRange::all().key);
+        let limit = PAGE_FIRST_KEYS;
         Self {
             source,
             revision,

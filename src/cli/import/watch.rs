@@ -152,7 +152,8 @@ impl Received {
 
 /// How many events the next batch has, and whether it ends inside a revision; none if more events are needed first.
 fn next_batch(events: &VecDeque<Event>, is_fragment: bool) -> Option<(usize, bool)> {
-    let (mut complete_count, mut bytes) = (0, 0);
+    let mut complete_count = 0;
+    let mut bytes = 0;
     for (count, event) in events.iter().enumerate() {
         if count > 0 && kv(&events[count - 1]).mod_revision != kv(event).mod_revision {
             complete_count = count;

@@ -153,7 +153,9 @@ async fn a_watch_whose_changes_are_gone_says_so_and_one_at_the_compacted_revisio
     stream.add(1, watched(KeyRange::all()), Some(Revision(3)));
     assert_eq!(stream.next().await.unwrap(), Notification::Compacted { id: 1, oldest: Revision(7) });
     stream.add(2, watched(KeyRange::all()), Some(Revision(7)));
-    let Notification::Changes { id: 2, events, up_to: Revision(7) } = stream.next().await.unwrap() else { panic!() };
+    let Notification::Changes { id: 2, events, up_to: Revision(7) } = stream.next().await.unwrap() else {
+        panic!()
+    };
     assert_eq!((events.len(), events[0].r#type(), revision_of(&events[0])), (1, EventType::Delete, 7));
 }
 
@@ -242,7 +244,9 @@ async fn watches_share_long_values_from_the_disk_and_outlive_a_compaction_for_so
     let mut state = disk.open();
     let mut stream = state.reader().watch();
     stream.add(0, watched(KeyRange::all()), Some(revision));
-    let Notification::Large { large, .. } = stream.next().await.unwrap() else { panic!("previous values count") };
+    let Notification::Large { large, .. } = stream.next().await.unwrap() else {
+        panic!("previous values count")
+    };
     let (mut one, mut other) = (stream.chunks(large.clone()), stream.chunks(large));
     let value = |events: Vec<Event>| events[0].prev_kv.clone().unwrap().value;
     let (first, second) =

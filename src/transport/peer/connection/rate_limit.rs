@@ -162,7 +162,8 @@ impl RateLimit {
         let of_source = budgets.sources.get(&source).is_some_and(|debt| {
             debt.is_above(now, UNAUTHENTICATED_OF_SOURCE_MAX_COUNT, UNAUTHENTICATED_SOURCE_INTERVAL_MS)
         });
-        let of_all = budgets.all.is_above(now, UNAUTHENTICATED_CALLERS_MAX_COUNT, UNAUTHENTICATED_INTERVAL_MS);
+        let of_all =
+            budgets.all.is_above(now, UNAUTHENTICATED_CALLERS_MAX_COUNT, UNAUTHENTICATED_INTERVAL_MS);
         of_source || of_all && !budgets.admitted.contains(&source)
     }
 
