@@ -365,12 +365,12 @@ impl StateReader {
 
     /// Whether a watch waits for the memory that the unsent events of others hold.
     pub fn is_short_of_event_memory(&self) -> bool {
-        self.watched.watches().reservations.has_waiter()
+        self.watched.reservations.has_waiter()
     }
 
     /// The number of open watches on this node.
     pub fn watch_count(&self) -> u64 {
-        self.watched.watches().count()
+        self.watched.watch_count()
     }
 
     /// The number of live keys.

@@ -89,29 +89,6 @@ pub enum Notification {
 /// The open store, together with its watches.
 pub(crate) struct WatchedState {
     state: Arc<OpenStore>,
-    watches: Watches,
-}
-
-impl WatchedState {
-    pub(crate) fn new(state: Arc<OpenStore>) -> Self {
-        Self { watches: Watches::new(state.options.watch_events_bytes), state }
-    }
-
-    pub(crate) fn watches(&self) -> &Watches {
-        &self.watches
-    }
-}
-
-impl Deref for WatchedState {
-    type Target = Arc<OpenStore>;
-
-    fn deref(&self) -> &Self::Target {
-        &self.state
-    }
-}
-
-/// The watches of one node.
-pub(crate) struct Watches {
     registry: Mutex<Registry>,
     /// Whether a thread is delivering changes to the inboxes.
     is_delivering: AtomicBool,
@@ -126,9 +103,11 @@ pub(crate) struct Watches {
     pub(crate) reservations: Reservations,
 }
 
-impl Watches {
-    fn new(events_max_bytes: usize) -> Self {
+impl WatchedState {
+    pub(crate) fn new(state: Arc<OpenStore>) -> Self {
+        let events_max_bytes = state.options.watch_events_bytes;
         Self {
+            state,
             registry: Mutex::default(),
             is_delivering: AtomicBool::default(),
             notified: Notify::default(),
@@ -138,6 +117,14 @@ impl Watches {
             inboxes: Arc::new(Inboxes::new(events_max_bytes / 3)),
             reservations: Reservations::new(events_max_bytes / 3 * 2),
         }
+    }
+}
+
+impl Deref for WatchedState {
+    type Target = Arc<OpenStore>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.state
     }
 }
 
@@ -163,40 +150,38 @@ struct Watcher {
 
 /// Starts a thread that delivers the applied changes, unless such a thread is running or no watch is registered.
 pub(crate) fn notify(state: &Arc<WatchedState>) {
-    let watches = state.watches();
     // Applying must not wait for the lock. If the lock is taken, the delivering thread checks whether there are watches.
-    let is_unwatched = watches.registry.try_lock().is_ok_and(|registry| registry.watchers.is_empty());
-    if is_unwatched || watches.is_delivering.swap(true, Ordering::AcqRel) {
+    let is_unwatched = state.registry.try_lock().is_ok_and(|registry| registry.watchers.is_empty());
+    if is_unwatched || state.is_delivering.swap(true, Ordering::AcqRel) {
         return;
     }
     let state = state.clone();
     runtime::hand_off(move || {
-        let watches = state.watches();
         loop {
-            match watches.deliver_next(&state) {
+            match state.deliver_next() {
                 Ok(true) => continue,
-                Ok(false) => watches.is_delivering.store(false, Ordering::Release),
+                Ok(false) => state.is_delivering.store(false, Ordering::Release),
                 // The failed read has already raised the alarm that makes the node exit.
                 Err(_) => return,
             }
             // A write that was applied while `is_delivering` was set has started no thread, so this thread checks once more.
-            let is_done = watches.has_delivered(state.summary().revision());
-            if is_done || watches.is_delivering.swap(true, Ordering::AcqRel) {
+            let is_done = state.has_delivered(state.summary().revision());
+            if is_done || state.is_delivering.swap(true, Ordering::AcqRel) {
                 return;
             }
         }
     });
 }
 
-impl Watches {
-    pub(crate) fn count(&self) -> u64 {
+impl WatchedState {
+    pub(crate) fn watch_count(&self) -> u64 {
         Arc::strong_count(&self.open) as u64 - 1
     }
 
     /// Delivers the next changes to the inboxes. Returns whether there may be more.
-    fn deliver_next(&self, state: &WatchedState) -> Result<bool, StateError> {
+    fn deliver_next(&self) -> Result<bool, StateError> {
         // The summary is published after the tables, so the tables that are read below have this revision.
-        let newest = state.summary().revision();
+        let newest = self.summary().revision();
         let from = {
             let mut registry = self.registry();
             if registry.watchers.is_empty() || registry.seen >= newest {
@@ -209,7 +194,7 @@ impl Watches {
         let interest = |change: Candidate<'_>| {
             if self.registry().wants_previous(change) { Interest::EventAndPrevious } else { Interest::Event }
         };
-        let filled = match state
+        let filled = match self
             .read_tables(|tables| self.history(tables).next(from, newest, BATCH_MAX_BYTES, interest))?
         {
             Next::Revisions { changes, up_to } => {
@@ -218,8 +203,8 @@ impl Watches {
             Next::Large => {
                 let watches =
                     self.registry().watchers.values().map(|watcher| watcher.watched.clone()).collect();
-                let retained = retain(state, from);
-                match Spans::find(state, from, &retained, watches)? {
+                let retained = retain(self, from);
+                match Spans::find(self, from, &retained, watches)? {
                     Some(spans) => self.registry().deliver_large(from, &spans, &retained),
                     None => self.registry().unregister_all(),
                 }

@@ -173,7 +173,7 @@ impl Spans {
             let batch = state.read_tables(|newest| {
                 let tables = retained.tables();
                 let tables = tables.as_ref().unwrap_or(newest);
-                state.watches().history(tables).batch(span, CHUNK_MAX_BYTES, |change| {
+                state.history(tables).batch(span, CHUNK_MAX_BYTES, |change| {
                     spans.note(change);
                     Interest::Nothing
                 })

@@ -70,7 +70,7 @@ enum Read {
 impl WatchStream {
     pub(crate) fn new(state: Arc<WatchedState>) -> Self {
         let (open, behind, memory) = Default::default();
-        let inbox = Arc::new(Inbox::new(state.watches().inboxes.clone()));
+        let inbox = Arc::new(Inbox::new(state.inboxes.clone()));
         Self {
             state,
             inbox,
@@ -89,7 +89,7 @@ impl WatchStream {
         #[cfg(madsim)]
         let from = if planted::has(Bug::WatchResumesLate) { from.map(Revision::next) } else { from };
         let from = from.unwrap_or(newest.next());
-        let open = self.state.watches().open.clone();
+        let open = self.state.open.clone();
         self.open.insert(id, OpenWatch { watched: Arc::new(watched), number: None, from, _open: open });
         self.inbox.queue().watch_count = self.open.len();
         self.register(id, from);
@@ -110,7 +110,7 @@ impl WatchStream {
         let mut was_any_behind = false;
         for watch in ids.iter().filter_map(|id| self.open.remove(id)) {
             match watch.number {
-                Some(number) => self.state.watches().registry().remove(number),
+                Some(number) => self.state.registry().remove(number),
                 None => was_any_behind = true,
             }
         }
@@ -132,7 +132,7 @@ impl WatchStream {
     /// The progress of each of these watches that has reported all its events and has reached its start.
     pub fn progress_of_each(&self, ids: impl Iterator<Item = i64>) -> Vec<(i64, Revision)> {
         // `seen` is read before the inbox, so all deliveries up to `seen` have reached the inbox.
-        let seen = self.state.watches().registry().seen;
+        let seen = self.state.registry().seen;
         let mut busy = self.inbox.queue().ids();
         busy.extend(self.reading.as_ref().map(|(id, _)| *id));
         let is_live = |watch: &OpenWatch| watch.number.is_some() && watch.may_report(seen);
@@ -168,7 +168,7 @@ impl WatchStream {
                     return Ok(notification);
                 }
             }
-            let mut notified = pin!(state.watches().notified.notified());
+            let mut notified = pin!(state.notified.notified());
             notified.as_mut().enable();
             let delivery = inbox.queue().take();
             if let Some((id, delivery)) = delivery {
@@ -240,7 +240,7 @@ impl WatchStream {
     fn register(&mut self, id: i64, from: Revision) {
         let watch = self.open.get_mut(&id).expect("the watch has not ended");
         let watcher = Watcher { id, watched: watch.watched.clone(), from, inbox: self.inbox.clone() };
-        let mut registry = self.state.watches().registry();
+        let mut registry = self.state.registry();
         // The newest revision is read under the lock, so every later write is delivered to this watch.
         (watch.number, watch.from) = (registry.add(watcher, self.state.summary().revision()), from);
         drop(registry);
@@ -256,7 +256,7 @@ impl WatchStream {
             return Some(self.state.summary().revision());
         }
         // `seen` is read before the inbox, so all deliveries up to `seen` have reached the inbox.
-        let seen = self.state.watches().registry().seen;
+        let seen = self.state.registry().seen;
         let has_all = seen >= asked && self.inbox.queue().is_empty();
         (has_all && self.open.values().all(|watch| watch.may_report(seen))).then_some(seen)
     }
@@ -266,7 +266,7 @@ impl Drop for WatchStream {
     fn drop(&mut self) {
         // The lock is released after each watch, so that a stream with very many watches does not block other streams.
         for number in self.open.values().filter_map(|watch| watch.number) {
-            self.state.watches().registry().remove(number);
+            self.state.registry().remove(number);
         }
     }
 }
@@ -281,8 +281,7 @@ async fn read_from(
     // The summary is published after the tables, so the tables that are read below have this revision.
     let newest = state.summary().revision();
     let wanted = watched.clone();
-    let max_bytes =
-        BATCH_MAX_BYTES.min(state.watches().reservations.memory.usage().capacity / BATCHES_MIN_COUNT);
+    let max_bytes = BATCH_MAX_BYTES.min(state.reservations.memory.usage().capacity / BATCHES_MIN_COUNT);
     let read =
         move |history: &History<'_>| history.next(from, newest, max_bytes, |change| wanted.interest(change));
     let (next, memory) = read_history(&state, recipient, read, Next::changes).await?;

@@ -47,20 +47,18 @@ pub(super) async fn read_history<T: Send + 'static>(
 ) -> Result<(T, ReplyShare), StateError> {
     let state = state.clone();
     let mut task = Task::spawn(async move {
-        let watches = state.watches();
         let mut reserved = None;
         loop {
-            let permit = watches.readers.clone().acquire_owned().await.expect("nobody closes the semaphore");
-            let state = state.clone();
+            let permit = state.readers.clone().acquire_owned().await.expect("nobody closes the semaphore");
+            let source = state.clone();
             let read = read.clone();
             let reading = runtime::blocking(move || {
-                (state.read_tables(|tables| read(&state.watches().history(tables))), permit)
+                (source.read_tables(|tables| read(&source.history(tables))), permit)
             });
             // The permit is held until the result has reserved its memory or is dropped, so only a few uncharged results exist at once.
             let (result, permit) = reading.await.map_err(task_error)?;
             let result = result?;
-            let reservation =
-                reserved.or_else(|| watches.reservations.reserve(recipient, changes_in(&result)));
+            let reservation = reserved.or_else(|| state.reservations.reserve(recipient, changes_in(&result)));
             let Some(reservation) = reservation else { return Ok((result, ReplyShare::default())) };
             if reservation.clone().now_or_never().flatten().is_some() {
                 return Ok((result, ReplyShare::new(reservation)));
