@@ -69,21 +69,16 @@ pub enum ChunkError {
 #[derive(Clone)]
 pub struct Chunks {
     state: Arc<WatchedState>,
-    watched: Arc<Watched>,
+    pub(super) large: LargeRevision,
     rest: Option<Span>,
-    retained: View,
     recipient: Recipient,
     /// The memory reservation for the chunk that was read last.
     memory: ReplyShare,
 }
 
 impl Chunks {
-    pub(super) fn new(
-        state: Arc<WatchedState>,
-        recipient: Recipient,
-        LargeRevision { watched, span, retained }: LargeRevision,
-    ) -> Self {
-        Self { state, watched, rest: Some(span), retained, recipient, memory: ReplyShare::default() }
+    pub(super) fn new(state: Arc<WatchedState>, recipient: Recipient, large: LargeRevision) -> Self {
+        Self { state, rest: Some(large.span), large, recipient, memory: ReplyShare::default() }
     }
 
     /// The next events, at least one; `None` after the last.
@@ -93,12 +88,11 @@ impl Chunks {
     pub async fn next(&mut self) -> Result<Option<Vec<Event>>, ChunkError> {
         self.recipient.end_sending();
         while let Some(span) = self.rest {
-            let watched = self.watched.clone();
-            let retained = self.retained.clone();
+            let large = self.large.clone();
             let read = move |newest: &History<'_>| {
-                let tables = retained.tables();
+                let tables = large.retained.tables();
                 let history = History { tables: tables.as_ref().unwrap_or(newest.tables), ..*newest };
-                history.batch(span, CHUNK_MAX_BYTES, |change| watched.interest(change))
+                history.batch(span, CHUNK_MAX_BYTES, |change| large.watched.interest(change))
             };
             self.memory = ReplyShare::default();
             let batch = read_history(&self.state, self.recipient, read, |batch| {
