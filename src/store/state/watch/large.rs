@@ -17,12 +17,12 @@ use super::history::{Batch, Candidate, History, Interest, Span};
 use super::index::Index;
 use super::reservations::Recipient;
 use super::task::read_history;
-use super::{Watched, WatchedState, bytes_of};
+use super::{Watched, WatchedState};
 use crate::mvcc::error::StateError;
 use crate::state::store::View;
 
 /// The most memory for one chunk, not counting its last event. An HTTP stream buffers more than that anyway.
-const CHUNK_MAX_BYTES: usize = 128 * 1024;
+pub(super) const CHUNK_MAX_BYTES: usize = 128 * 1024;
 
 /// Time for which a revision stays readable despite a compaction: enough to send a gigabyte over a slow network. It also limits how long a
 /// stalled client keeps the database from reusing pages.
@@ -73,7 +73,7 @@ pub struct Chunks {
     rest: Option<Span>,
     recipient: Recipient,
     /// The memory reservation for the chunk that was read last.
-    memory: ReplyShare,
+    pub(super) memory: ReplyShare,
 }
 
 impl Chunks {
@@ -114,18 +114,6 @@ impl Chunks {
     /// Whether all of the revision was read.
     pub fn is_done(&self) -> bool {
         self.rest.is_none()
-    }
-
-    /// Reads all events if they fit into about one chunk. Returns `None` if there are more.
-    pub(super) async fn all_if_few(mut self) -> Result<Option<(Vec<Event>, ReplyShare)>, ChunkError> {
-        let mut events = Vec::new();
-        while let Some(chunk) = self.next().await? {
-            events.extend(chunk);
-            if self.rest.is_some() && bytes_of(&events) >= CHUNK_MAX_BYTES {
-                return Ok(None);
-            }
-        }
-        Ok(Some((events, self.memory)))
     }
 }
 

@@ -12,10 +12,10 @@ use aspen_model::{Event, ReplyShare, Revision};
 
 use super::history::{BATCH_MAX_BYTES, History, Next, Span};
 use super::inbox::{Delivery, Inbox};
-use super::large::{ChunkError, Chunks, LargeRevision, retain};
+use super::large::{CHUNK_MAX_BYTES, ChunkError, Chunks, LargeRevision, retain};
 use super::reservations::Recipient;
 use super::task::{Task, read_history};
-use super::{Notification, Watched, WatchedState, Watcher};
+use super::{Notification, Watched, WatchedState, Watcher, bytes_of};
 use crate::mvcc::error::StateError;
 #[cfg(madsim)]
 use crate::testing::planted::{self, Bug};
@@ -199,8 +199,7 @@ impl WatchStream {
                 return Some(Notification::Changes { id, events, up_to: revision });
             }
             Delivery::Large(large) => {
-                self.reading =
-                    Some((id, Task::spawn(read_if_few(self.state.clone(), self.recipient, large))));
+                self.reading = Some((id, Task::spawn(read_if_few(self.chunks(large)))));
             }
             Delivery::Behind { from } => {
                 (watch.number, watch.from) = (None, from);
@@ -292,22 +291,24 @@ async fn read_from(
         Next::Large => {
             let span = Span::of_revisions(from, from);
             let retained = retain(&state, from);
-            read_if_few(state, recipient, LargeRevision { watched, span, retained }).await?
+            read_if_few(Chunks::new(state, recipient, LargeRevision { watched, span, retained })).await?
         }
         Next::Compacted => Read::Compacted,
     })
 }
 
-/// Reads a watch's part of a large revision if that part is small.
-async fn read_if_few(
-    state: Arc<WatchedState>,
-    recipient: Recipient,
-    large: LargeRevision,
-) -> Result<Read, StateError> {
-    match Chunks::new(state, recipient, large.clone()).all_if_few().await {
-        Ok(Some((events, memory))) => Ok(Read::Events { events, up_to: large.revision(), memory }),
-        Ok(None) => Ok(Read::Large(large)),
-        Err(ChunkError::Compacted { .. }) => Ok(Read::Compacted),
-        Err(ChunkError::State(error)) => Err(error),
+/// Reads a watch's part of a large revision if that part fits into about one chunk.
+async fn read_if_few(mut chunks: Chunks) -> Result<Read, StateError> {
+    let mut events: Vec<Event> = Vec::new();
+    while !chunks.is_done() {
+        if bytes_of(&events) >= CHUNK_MAX_BYTES {
+            return Ok(Read::Large(chunks.large));
+        }
+        match chunks.next().await {
+            Ok(chunk) => events.extend(chunk.unwrap_or_default()),
+            Err(ChunkError::Compacted { .. }) => return Ok(Read::Compacted),
+            Err(ChunkError::State(error)) => return Err(error),
+        }
     }
+    Ok(Read::Events { events, up_to: chunks.large.revision(), memory: chunks.memory })
 }
