@@ -17,7 +17,7 @@ const LAST: &[u8] = b"\0";
 /// A set of keys, as etcd's messages write it. If `range_end` is empty, the set is `key` alone. Otherwise it
 /// is the keys from `key` up to but excluding `range_end`. A `range_end` of one zero byte means no upper
 /// limit.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct KeyRange {
     pub key: Bytes,
     pub range_end: Bytes,

@@ -47,7 +47,7 @@ const HISTORY_READERS_MAX_COUNT: usize = 2;
 const UNCOUNTED_EVENTS_MAX_BYTES: usize = 4 * 1024;
 
 /// The changes that a watch reports.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Watched {
     pub range: KeyRange,
     pub puts: bool,

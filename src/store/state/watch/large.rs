@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aspen_model::{Event, ReplyShare, Revision};
-use bytes::Bytes;
 
 use super::history::{Batch, Candidate, History, Interest, Span};
 use super::index::Index;
@@ -117,18 +116,10 @@ impl Chunks {
     }
 }
 
-/// What decides whether a change concerns a watch: its range and its filters.
-type Selection = (Bytes, Bytes, bool, bool);
-
-fn selection(watched: &Watched) -> Selection {
-    (watched.range.key.clone(), watched.range.range_end.clone(), watched.puts, watched.deletions)
-}
-
-/// For each watch, the first and the last change of a large revision that concern it. Watches that select the same
-/// changes are looked up as one.
+/// For each watch, the first and the last change of a large revision that concern it. Equal watches are looked up as one.
 pub(super) struct Spans {
     whole: Span,
-    numbers: HashMap<Selection, usize>,
+    numbers: HashMap<Arc<Watched>, usize>,
     index: Index<usize>,
     found: Vec<(Arc<Watched>, Option<Span>)>,
 }
@@ -144,7 +135,7 @@ impl Spans {
         let whole = Span::of_revisions(revision, revision);
         let mut spans = Self { whole, numbers: HashMap::new(), index: Index::default(), found: Vec::new() };
         for watched in watches {
-            spans.numbers.entry(selection(&watched)).or_insert_with(|| {
+            spans.numbers.entry(watched.clone()).or_insert_with(|| {
                 spans.index.add(&watched.range, spans.found.len());
                 spans.found.push((watched, None));
                 spans.found.len() - 1
@@ -168,7 +159,7 @@ impl Spans {
 
     /// The span for a watch; `None` if no change concerns it. A watch that began during the scan reads the whole revision.
     pub(super) fn of(&self, watched: &Watched) -> Option<Span> {
-        self.numbers.get(&selection(watched)).map_or(Some(self.whole), |number| self.found[*number].1)
+        self.numbers.get(watched).map_or(Some(self.whole), |number| self.found[*number].1)
     }
 
     fn note(&mut self, change: Candidate<'_>) {
