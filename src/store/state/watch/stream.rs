@@ -107,16 +107,10 @@ impl WatchStream {
 
     /// Ends several watches, with one pass over the stream's inbox.
     pub fn remove_all(&mut self, ids: &BTreeSet<i64>) {
-        let mut was_any_behind = false;
-        for watch in ids.iter().filter_map(|id| self.open.remove(id)) {
-            match watch.number {
-                Some(number) => self.state.registry().remove(number),
-                None => was_any_behind = true,
-            }
+        for number in ids.iter().filter_map(|id| self.open.remove(id)?.number) {
+            self.state.registry().remove(number);
         }
-        if was_any_behind {
-            self.behind.retain(|behind| !ids.contains(behind));
-        }
+        self.behind.retain(|behind| !ids.contains(behind));
         self.reading.take_if(|(reader, _)| ids.contains(reader));
         let mut queue = self.inbox.queue();
         queue.forget(|id| ids.contains(&id));
