@@ -146,11 +146,6 @@ impl OpenAccount {
         self.charge(connection, priority, CALL_BYTES + head_bytes)
     }
 
-    /// Whether the account is too full for one more ordinary call, such as a read of keys.
-    pub(super) fn is_short(&self) -> bool {
-        self.used_bytes.load(Ordering::Relaxed) + CALL_BYTES > self.limit_bytes(Priority::Call)
-    }
-
     /// How far a priority may fill the account with other things than writes. A flood of writes therefore locks out no new connection.
     pub(crate) fn idle_limit_bytes(&self, priority: Priority) -> usize {
         match priority {

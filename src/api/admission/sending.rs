@@ -221,14 +221,15 @@ fn check(shared: &Arc<Shared>) {
 }
 
 fn must_give_way(shared: &Shared, is_stream: bool, checks_count: u32) -> bool {
+    let is_refused = |priority| shared.open.try_charge(priority, CALL_BYTES).is_none();
     match &shared.api.service {
         _ if checks_count <= STALLED_CHECKS_COUNT => false,
         // A stream's unread messages are charged to the open account, so a stalled stream is dropped once that account refuses writes.
-        _ if is_stream && shared.open.try_charge(Priority::Bulk, CALL_BYTES).is_none() => true,
+        _ if is_stream && is_refused(Priority::Bulk) => true,
         // A line of the gateway waits for spare memory, which both replies and streams can hold.
         _ if shared.replies.spare.has_waiter_of(|_| true) => true,
         Some(service) if is_stream => service.replica.reader().is_short_of_event_memory(),
-        _ => shared.replies.is_short() || shared.open.is_short() || checks_count > IDLE_CHECKS_MAX_COUNT,
+        _ => shared.replies.is_short() || is_refused(Priority::Call) || checks_count > IDLE_CHECKS_MAX_COUNT,
     }
 }
 
