@@ -79,7 +79,8 @@ impl<'c> Follower<'c> {
     /// Copies changes as they arrive. After an interrupt, it catches up with the source's current revision, and
     /// returns.
     pub(super) async fn follow(&mut self, mut interrupts: Interrupts) -> Result<(), CliError> {
-        let (source, stop) = (self.source, Notify::new());
+        let source = self.source;
+        let stop = Notify::new();
         source.outlast_outages();
         let interrupted_twice = async {
             interrupts.next().await;
@@ -136,7 +137,8 @@ impl<'c> Follower<'c> {
     }
 
     async fn catch_up(&mut self, watch: &mut SourceWatch) -> Result<(), CliError> {
-        let (source, ended) = (self.source, self.compare_leases().await?);
+        let source = self.source;
+        let ended = self.compare_leases().await?;
         let last = ended.by_revision;
         let rest = async {
             while self.revision() < last {
