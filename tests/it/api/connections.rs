@@ -265,13 +265,13 @@ async fn large_puts_that_share_a_connection_arrive_intact_unless_they_exceed_the
 #[tokio::test(flavor = "multi_thread")]
 async fn node_with_little_memory_refuses_a_flood_of_puts_before_their_bodies_arrive() {
     let dir = tempfile::tempdir().unwrap();
-    // This cache leaves the least to the pools, which then take about 450 of these puts.
+    // This cache leaves the least to the pools, which then take about 600 of these puts.
     let cache_bytes = (1_u64 << 40).to_string();
     let mut node = Node::new(1, dir.path(), &[]).with_env("ASPEN_STORAGE_OPTIONS__CACHE_BYTES", &cache_bytes);
     node.start_serving();
     let mut client = Client::connect(node.http()).await;
     let (put, mut last) = (framed(&vec![0; 42_000]), 0);
-    for _ in 0..600 {
+    for _ in 0..900 {
         last = client.open_grpc("localhost", "KV/Put").await;
         client.send(DATA, 0, last, &put[..100]).await;
     }
