@@ -246,7 +246,7 @@ fn hints_repeat_no_secret() {
 #[test]
 fn other_mistakes_get_no_command() {
     for typed in
-        ["get", "gte a", "get a --prefx", "get a --rev soon", "put a b c", "--endpoints nowhere get a"]
+        ["get", "gte a", "get a --prefx", "get a --rev soon", "put a b c", "--endpoints no:port get a"]
     {
         let output = rejected(typed);
         assert_eq!(output.status.code(), Some(USAGE), "{output:?}");
