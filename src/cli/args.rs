@@ -335,12 +335,13 @@ pub enum Command {
 impl Command {
     /// Whether the command logs in if a user is named. A command that does not log in must not ask for a password.
     pub(super) fn logs_in(&self) -> bool {
+        self.uses_addresses() && !matches!(self, Self::WaitReady { .. } | Self::Ui(_) | Self::Init { .. })
+    }
+
+    /// Whether the command contacts the nodes of `--addr`. For example, the check of a backup does not.
+    pub(super) fn uses_addresses(&self) -> bool {
         match self {
-            Self::Completion { .. }
-            | Self::Connect(_)
-            | Self::WaitReady { .. }
-            | Self::Ui(_)
-            | Self::Init { .. } => false,
+            Self::Completion { .. } | Self::Connect(_) => false,
             Self::Get(GetArgs { state, .. })
             | Self::Range(RangeArgs { state, .. })
             | Self::Export(ExportArgs { state, .. }) => state.offline.backup.is_none(),

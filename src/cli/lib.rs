@@ -94,6 +94,8 @@ async fn run_command(mut cli: Cli, known: Option<KnownClusters>, mut terminal: T
     }
     // With `--user`, no token is sent.
     let token_file = cli.globals.token_file.clone().filter(|_| cli.globals.user.is_none());
+    // After a recovery, the addresses may be known for different clusters. That must not stop a command that reads only a backup.
+    let known = known.filter(|_| cli.command.uses_addresses());
     let result = match client_for(&mut cli, known.clone(), &mut terminal).await {
         Ok(client) => dispatch(cli, &client, known.as_ref(), &mut terminal).await,
         Err(error) => Err(error),

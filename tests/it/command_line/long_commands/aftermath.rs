@@ -133,3 +133,22 @@ fn sync_leaves_a_member_that_lags() {
     }
     assert_eq!(watch.said().matches("lags behind").count(), 1, "{}", watch.said());
 }
+
+#[test]
+fn a_backup_is_readable_although_the_addresses_are_known_for_different_clusters() {
+    let (dir, node) = serving_node();
+    let (_other_dir, other) = serving_node();
+    let run = |addresses: &[SocketAddr], arguments: &[&str]| {
+        aspen_at(&node, addresses, arguments).output().unwrap()
+    };
+    node.put("key", "saved");
+    let file = dir.path().join("backup").display().to_string();
+    node.aspen(&format!("backup {file}"));
+    assert!(run(&[other.http()], &["put", "key", "other"]).status.success());
+    let both = [node.http(), other.http()];
+    assert_parts(&String::from_utf8_lossy(&run(&both, &["get", "key"]).stderr), &["different clusters"]);
+    let check = run(&both, &["backup", "--check", &file]);
+    assert!(check.status.success(), "{check:?}");
+    let read = run(&both, &["get", "key", "--backup", &file]);
+    assert_eq!(String::from_utf8_lossy(&read.stdout).trim(), "saved", "{read:?}");
+}
