@@ -215,7 +215,9 @@ async fn dispatch(
         Command::Doctor => doctor::run(client, terminal, &reach).await,
         Command::Top(args) => top::run(client, terminal, args).await,
         Command::Du(args) => du::run(client, terminal, args).await,
-        Command::WaitReady { within, socket } => wait_ready::run(terminal, &globals, within, socket).await,
+        Command::WaitReady { within, socket } => {
+            wait_ready::run(client, terminal, &globals, within, socket).await
+        }
         Command::Upgrade { command } => upgrade::run(client, terminal, command).await,
         Command::Ui(args) => ui::run(client, terminal, &globals, args).await,
         Command::Get(args) => read::get(client, terminal, args).await,

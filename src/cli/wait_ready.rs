@@ -42,6 +42,7 @@ const REASON_TIMEOUT_MS: u64 = 500;
 const ANSWER_MAX_BYTES: u64 = 64 * 1024;
 
 pub(super) async fn run(
+    client: &KvClient,
     terminal: &mut Terminal<'_>,
     globals: &Globals,
     within: Option<Duration>,
@@ -77,6 +78,10 @@ pub(super) async fn run(
     };
     if timeout(within, Box::pin(wait)).await.is_err() {
         return Err(CliError::NotReady { within, reason });
+    }
+    if globals.cluster_id.is_some() {
+        // The client remembers the given ID once that cluster has answered it.
+        client.health().await.ok();
     }
     terminal.line(if globals.json { r#"{"ready":true}"# } else { "the node is ready" })?;
     Ok(Exit::Done)

@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use aspen_client::KnownClusters;
+
 use super::*;
 use crate::command_line::assert_parts;
 use crate::support::cluster::Cluster;
@@ -151,4 +153,20 @@ fn a_backup_is_readable_although_the_addresses_are_known_for_different_clusters(
     assert!(check.status.success(), "{check:?}");
     let read = run(&both, &["get", "key", "--backup", &file]);
     assert_eq!(String::from_utf8_lossy(&read.stdout).trim(), "saved", "{read:?}");
+}
+
+#[test]
+fn wait_ready_remembers_the_cluster_id_that_it_is_given() {
+    let (_dir, node) = serving_node();
+    let (_other_dir, other) = serving_node();
+    let known = |node: &Node| KnownClusters::in_dir(node.dir.with_extension("home").join("aspen/clusters"));
+    let id_of = |node: &Node| {
+        node.aspen("put key value");
+        known(node).at(&node.http().to_string().parse().unwrap()).unwrap()
+    };
+    let id = id_of(&node);
+    known(&node).note(&node.http().to_string().parse().unwrap(), id_of(&other)).unwrap();
+    assert!(!aspen_at(&node, &[node.http()], &["get", "key"]).output().unwrap().status.success());
+    node.aspen(&format!("--cluster-id {id} wait-ready"));
+    assert_eq!(node.aspen("get key"), "value");
 }
