@@ -105,6 +105,10 @@ async fn run_locked(
         // After a long suspension, it is too late to renew the lease. The shell has resumed the job too, possibly
         // without the lock, so this is an error even if the job has succeeded.
         if Instant::now() + stop_timeout >= guard.ends_at() {
+            if Instant::now() + KILL_MARGIN >= guard.ends_at() {
+                // Another job may hold the lock by now, so suspended processes must not wake up to handle SIGTERM.
+                job.force(Signal::KILL).ok();
+            }
             stop(&mut job, guard.ends_at(), terminal).await;
             return Err(CliError::SuspendedTooLong { name: readable(&name) });
         }

@@ -134,14 +134,16 @@ fn ctrl_z_suspends_the_whole_job_which_continues_while_it_has_the_lock() {
 #[test]
 fn a_job_whose_lock_expires_during_ctrl_z_is_killed() {
     let (_dir, node) = serving_node();
-    let mut lock =
-        Running::start_group(&node, &[&["lock", "job", "--ttl", "6"][..], &UNDER_TIMEOUT].concat());
+    let script = "trap 'echo woke' TERM; sleep 300 & echo $$; wait";
+    let arguments = ["lock", "job", "--ttl", "6", "--", "timeout", "300", "sh", "-c", script];
+    let mut lock = Running::start_group(&node, &arguments);
     lock.signal_group(Signal::TSTP);
     wait_until("the lock expires", || queue(&node).is_empty());
     assert_eq!(state_of(lock.step()), Some('T'));
     lock.signal_group(Signal::CONT);
     assert_eq!(lock.await_end().code(), Some(3), "{}", lock.said());
     wait_until("the step ends", || state_of(lock.step()).is_none());
+    assert!(!lock.said().contains("woke"), "{}", lock.said());
 }
 
 #[test]
