@@ -20,7 +20,7 @@ NOT_RUN = {
 UUID = r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}"
 
 # What a reader copies from earlier output into a command, and how it is found there.
-PLACEHOLDERS = {"aspenjoin…": r"\baspenjoin[a-z0-9]{20,}", "NEW_CLUSTER_ID": UUID}
+PLACEHOLDERS = {"aspenjoin…": r"\baspenjoin[a-z0-9]{20,}", "NEW_CLUSTER_ID": f"(?<=new cluster ){UUID}"}
 
 FIRST_RUN = re.compile(r"<!-- check-docs: first run (\S+)#(\S+) -->")
 
