@@ -97,7 +97,7 @@ impl Bench {
 
     async fn fill(&mut self, load: Load) -> anyhow::Result<()> {
         let (objects, wanted) = match load {
-            Load::Put(_) | Load::SteadyPuts | Load::Get(_) | Load::StaleGet(_) => {
+            Load::Put(_) | Load::PausedPut | Load::SteadyPuts | Load::Get(_) | Load::StaleGet(_) => {
                 if !std::mem::replace(&mut self.has_small_keys, true) {
                     let small = self.small(IN_FLIGHT);
                     Small { until: Until::Count(small.keys), ..small }.fill(&self.values).await?;
@@ -211,6 +211,7 @@ impl Bench {
         let no_real_values = "this load needs --values";
         let timed = match load {
             Load::Put(in_flight) => self.small(in_flight).put(values).await,
+            Load::PausedPut => self.small(1).put_with_pauses(values).await,
             Load::SteadyPuts => {
                 Small { until: steady, ..self.small(STEADY_PUTS_IN_FLIGHT) }.put(values).await
             }

@@ -47,6 +47,8 @@ impl Content {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Load {
     Put(usize),
+    /// One put at a time, with a pause after each, so that no two puts share a wake-up of a node.
+    PausedPut,
     /// Many puts in flight for a long time, after as long a time of the same load.
     SteadyPuts,
     Get(usize),
@@ -85,6 +87,7 @@ impl Load {
     pub fn name(self, sizes: &Sizes) -> String {
         match self {
             Self::Put(in_flight) => format!("put, {in_flight} in flight"),
+            Self::PausedPut => "lone put with a pause after each".to_owned(),
             Self::SteadyPuts => format!("steady puts, {STEADY_PUTS_IN_FLIGHT} in flight"),
             Self::SteadyUpdates => format!("steady updates, {} objects", sizes.objects),
             Self::Get(in_flight) => format!("get, {in_flight} in flight"),
@@ -116,7 +119,8 @@ impl Load {
 
     /// Whether it replaces values, and so leaves history to compact.
     pub fn overwrites(self) -> bool {
-        self.is_steady() || matches!(self, Self::Put(_) | Self::Update | Self::UpdateBesideLists)
+        self.is_steady()
+            || matches!(self, Self::Put(_) | Self::PausedPut | Self::Update | Self::UpdateBesideLists)
     }
 
     /// Whether `--only` selects it. Without any pattern, it selects all loads.

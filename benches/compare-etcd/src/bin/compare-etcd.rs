@@ -244,6 +244,8 @@ impl Arguments {
         if self.instructions {
             // The work of the other loads depends on their time, or takes too long.
             groups[0].retain(|load| !matches!(load, Load::Event | Load::List));
+            // Only a count of instructions leaves out the idle work during the pauses.
+            groups[0].push(Load::PausedPut);
             groups.push(vec![Load::Update]);
         } else {
             groups.extend([
