@@ -25,8 +25,10 @@ use crate::{callgrind, usage};
 /// How often the list that runs alone is read.
 const LISTS: u64 = 20;
 
-/// How often the list in one reply is read.
-const WHOLE_LISTS: u64 = 3;
+/// How often the created objects are listed, in pages or in one reply.
+const LARGE_LISTS: u64 = 3;
+
+const NO_REAL_VALUES: &str = "this load needs --values";
 
 /// An idle cluster is measured this many times as long as a load, because its timers have periods of seconds.
 const IDLE_DURATION_FACTOR: u64 = 5;
@@ -109,6 +111,7 @@ impl Bench {
             | Load::Event
             | Load::Lease(_)
             | Load::Create(_)
+            | Load::PagedList(_)
             | Load::WholeList(_)
             | Load::Grow(_) => return Ok(()),
             Load::Update | Load::SteadyUpdates | Load::UpdateBesideLists => {
@@ -123,6 +126,7 @@ impl Bench {
     pub async fn count_instructions(&mut self, load: Load) -> anyhow::Result<Figures> {
         self.fill(load).await?;
         self.set_watchers(load).await?;
+        self.warm_up(load).await?;
         callgrind::send(&self.dir, &self.nodes.pids, "instrumentation on").await?;
         // Valgrind now translates all code again, so the first requests may time out.
         for client in &self.clients {
@@ -148,6 +152,7 @@ impl Bench {
     /// Counts the system calls and context switches of a load that was prepared.
     pub async fn count_system_calls(&mut self, load: Load) -> anyhow::Result<Figures> {
         self.set_watchers(load).await?;
+        self.warm_up(load).await?;
         let counts = PerfStat::start(&self.nodes.pids).await?;
         let (timed, _) = self.run(load).await?;
         let totals = counts.totals().await?;
@@ -164,9 +169,28 @@ impl Bench {
         Ok(())
     }
 
+    /// Runs a list or a bulk writer once without measuring it, because the first run also pays for memory and files that
+    /// grow. Listed objects get an older version before that, as they have in a cluster that is in use.
+    async fn warm_up(&mut self, load: Load) -> anyhow::Result<()> {
+        match load {
+            Load::PagedList(Content::Random) | Load::WholeList(Content::Random) => {
+                self.created.add_older_versions(&self.clients).await?;
+            }
+            Load::PagedList(Content::Real) | Load::WholeList(Content::Real) => {
+                self.real.as_mut().context(NO_REAL_VALUES)?.add_older_versions(&self.clients).await?;
+            }
+            Load::List => self.listed.add_older_versions(&self.clients).await?,
+            Load::Bulk(_) => {}
+            _ => return Ok(()),
+        }
+        self.run(load).await.context("the warm-up failed")?;
+        usage::settle(&self.nodes.pids, self.nodes.write_delay).await.map(drop)
+    }
+
     /// Times a load that was prepared.
     pub async fn measure(&mut self, load: Load) -> anyhow::Result<Figures> {
         self.set_watchers(load).await?;
+        self.warm_up(load).await?;
         let (pids, own_pid) = (self.nodes.pids.clone(), [std::process::id()]);
         let written_before = usage::synced_device_bytes(&self.dir)?;
         usage::reset_peak_memory(&pids)?;
@@ -208,7 +232,6 @@ impl Bench {
         let (clients, values, options) = (&self.clients, &self.values, GetOptions::new());
         let until = self.until(IN_FLIGHT);
         let steady = self.sizes.duration.map_or(until, |time| Until::Elapsed(time * STEADY_DURATION_FACTOR));
-        let no_real_values = "this load needs --values";
         let timed = match load {
             Load::Put(in_flight) => self.small(in_flight).put(values).await,
             Load::PausedPut => self.small(1).put_with_pauses(values).await,
@@ -225,12 +248,14 @@ impl Bench {
                 self.created.create(clients, self.sizes.objects).await
             }
             Load::Create(Content::Real) => {
-                let real = self.real.as_mut().context(no_real_values)?;
+                let real = self.real.as_mut().context(NO_REAL_VALUES)?;
                 real.create(clients, real.count_for(self.sizes.objects * OBJECT_BYTES as u64)).await
             }
+            Load::PagedList(content) => {
+                self.objects(content)?.lists(clients, Until::Count(LARGE_LISTS)).await
+            }
             Load::WholeList(content) => {
-                let objects = if content == Content::Real { self.real.as_ref() } else { Some(&self.created) };
-                objects.context(no_real_values)?.whole_lists(clients, Until::Count(WHOLE_LISTS)).await
+                self.objects(content)?.whole_lists(clients, Until::Count(LARGE_LISTS)).await
             }
             Load::Update => self.updated.update(clients, until).await,
             Load::UpdateBesideLists => {
@@ -245,6 +270,14 @@ impl Bench {
             Load::Lease(step) => step.run(clients).await,
         };
         Ok((timed?, Figures::new()))
+    }
+
+    /// The objects that [`Load::Create`] has stored.
+    fn objects(&self, content: Content) -> anyhow::Result<&Objects> {
+        match content {
+            Content::Random => Ok(&self.created),
+            Content::Real => self.real.as_ref().context(NO_REAL_VALUES),
+        }
     }
 
     fn small(&self, in_flight: usize) -> Small<'_> {
@@ -268,8 +301,8 @@ impl Bench {
     /// Time after a load within which its deferred work begins.
     fn deferral(&self, load: Load) -> Duration {
         match load {
-            Load::Get(_) | Load::StaleGet(_) => Duration::ZERO,
-            Load::Idle | Load::WholeList(_) | Load::List | Load::Lease(Step::List) => Duration::ZERO,
+            Load::Get(_) | Load::StaleGet(_) | Load::Idle => Duration::ZERO,
+            Load::PagedList(_) | Load::WholeList(_) | Load::List | Load::Lease(Step::List) => Duration::ZERO,
             _ => self.nodes.write_delay,
         }
     }

@@ -56,6 +56,8 @@ pub enum Load {
     /// No requests. An operation is one second.
     Idle,
     Create(Content),
+    /// Reads all that was created in pages.
+    PagedList(Content),
     /// Reads all that was created in one reply.
     WholeList(Content),
     /// One of several creations in a row, counted from 1.
@@ -85,6 +87,7 @@ pub struct Sizes {
 
 impl Load {
     pub fn name(self, sizes: &Sizes) -> String {
+        let created_mb = sizes.objects * OBJECT_BYTES as u64 / 1_000_000;
         match self {
             Self::Put(in_flight) => format!("put, {in_flight} in flight"),
             Self::PausedPut => "lone put with a pause after each".to_owned(),
@@ -94,13 +97,10 @@ impl Load {
             Self::StaleGet(in_flight) => format!("stale read, {in_flight} in flight"),
             Self::Idle => "idle, for each second".to_owned(),
             Self::Create(content) => format!("create, {}", content.name()),
-            Self::WholeList(content) => {
-                format!(
-                    "list of {} MB in one reply, {}",
-                    sizes.objects * OBJECT_BYTES as u64 / 1_000_000,
-                    content.name()
-                )
+            Self::PagedList(content) => {
+                format!("list of {created_mb} MB in pages of {PAGE_OBJECTS}, {}", content.name())
             }
+            Self::WholeList(content) => format!("list of {created_mb} MB in one reply, {}", content.name()),
             Self::Grow(step) => format!("grow to {} objects", step * sizes.objects),
             Self::Update => format!("update, {} objects", sizes.objects),
             Self::UpdateBesideLists => format!("update beside lists, {} objects", sizes.objects),

@@ -238,7 +238,9 @@ impl Arguments {
     fn groups(&self) -> Vec<Vec<Load>> {
         let mut small = [[1, 64, 256].map(Load::Put), [1, 64, 256].map(Load::Get)].concat();
         small.extend([Load::StaleGet(256), Load::Event, Load::List]);
-        let created = |content| vec![Load::Create(content), Load::WholeList(content)];
+        // The pages come first, because etcd keeps the memory of a list in one reply for a while.
+        let created =
+            |content| vec![Load::Create(content), Load::PagedList(content), Load::WholeList(content)];
         let mut groups = vec![small, created(Content::Random)];
         groups.extend(self.values.is_some().then(|| created(Content::Real)));
         if self.instructions {

@@ -49,7 +49,9 @@ pub async fn run(endpoint: &str) -> anyhow::Result<(Timed, Figures)> {
     let has_ended = Cell::new(false);
     let large_puts = async {
         let timed = drive(workers(&bulk, IN_FLIGHT), Until::Count(PUTS), async |client, number| {
-            client.put(format!("bulk/{number}"), values.get(usize::try_from(number)?), None).await?;
+            // The lease's ID gives the warm-up and the measured run different keys.
+            let key = format!("bulk/{lease:016x}/{number}");
+            client.put(key, values.get(usize::try_from(number)?), None).await?;
             Ok(())
         })
         .await;

@@ -34,11 +34,12 @@ pub struct Objects {
     values: Values,
     /// The mod revision of each object, by its number.
     revisions: Vec<Cell<i64>>,
+    has_older_versions: bool,
 }
 
 impl Objects {
     pub fn new(prefix: &'static str, values: Values) -> Self {
-        Self { prefix, values, revisions: Vec::new() }
+        Self { prefix, values, revisions: Vec::new(), has_older_versions: false }
     }
 
     pub fn count(&self) -> u64 {
@@ -58,6 +59,18 @@ impl Objects {
             self.write(client, first + usize::try_from(number)?).await
         })
         .await
+    }
+
+    /// Updates each object once, unless an earlier call has done so.
+    pub async fn add_older_versions(&mut self, clients: &[Client]) -> anyhow::Result<()> {
+        if std::mem::replace(&mut self.has_older_versions, true) {
+            return Ok(());
+        }
+        drive(workers(clients, IN_FLIGHT), Until::Count(self.count()), async |client, number| {
+            self.write(client, usize::try_from(number)?).await
+        })
+        .await
+        .map(drop)
     }
 
     /// Adds objects until there are `count`, in transactions of up to `puts`. A failed one is repeated.
