@@ -218,7 +218,9 @@ impl Bench {
         }
         let mut figures = per_operation(totals, &timed);
         figures.insert(Figure::Memory, usage::peak_memory_bytes(&pids)? as f64 / 1e6);
-        if load != Load::Idle {
+        if load == Load::Idle {
+            figures.insert(Figure::PrivateMemory, usage::anonymous_memory_bytes(&pids)? as f64 / 1e6);
+        } else {
             figures.insert(Figure::Rate, timed.ops_per_s());
             figures.extend(timed.percentile_ms(50).map(|ms| (Figure::Median, ms)));
             figures.extend(timed.percentile_ms(99).map(|ms| (Figure::P99, ms)));

@@ -20,6 +20,8 @@ pub enum Figure {
     Cpu,
     ClientCpu,
     Memory,
+    /// Resident memory without mapped files, such as the binary, at the end of the load.
+    PrivateMemory,
     Written,
     Instructions,
     Allocations,
@@ -43,6 +45,7 @@ impl Figure {
             Self::Cpu => "CPU µs/op",
             Self::ClientCpu => "client µs/op",
             Self::Memory => "peak MB",
+            Self::PrivateMemory => "private MB",
             Self::Written => "written kB/op",
             Self::Instructions => "1000 instructions/op",
             Self::Allocations => "allocations/op",
