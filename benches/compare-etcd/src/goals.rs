@@ -3,14 +3,21 @@
 use crate::figure::Figure;
 use crate::loads::{Content, Load};
 
-/// The highest ratio that meets the goal, for nodes with this number of threads.
-pub fn ratio_max(load: Load, figure: Figure, threads: u16) -> Option<f64> {
+/// Whether a ratio meets its goal. A rate must reach the goal, and any other result must not exceed it.
+pub fn is_met(figure: Figure, ratio: f64, goal: f64) -> bool {
+    if figure == Figure::Rate { ratio >= goal } else { ratio <= goal }
+}
+
+/// The goal for nodes with this number of threads.
+pub fn ratio(load: Load, figure: Figure, threads: u16) -> Option<f64> {
     match (load, figure) {
         (Load::Create(Content::Real), Figure::Written) => Some(0.55),
-        (Load::Bulk(_), Figure::GetP99 | Figure::RenewalP99) => Some(0.25),
+        (Load::Create(Content::Random), Figure::Written) => Some(0.8),
+        (Load::Bulk(_), Figure::Rate) => Some(0.95),
+        (Load::Bulk(_), Figure::GetP99 | Figure::PutP99 | Figure::RenewalP99) => Some(0.25),
         (Load::Idle, Figure::Traffic) => Some(0.5),
         (Load::Idle, Figure::Cpu) => Some(0.7),
-        (Load::WholeList(_), Figure::Median) => Some(1.0),
+        (Load::WholeList(_), Figure::Median) => Some(0.8),
         (Load::Put(_) | Load::Get(_), Figure::Cpu) if threads > 1 => Some(0.85),
         (Load::Put(256) | Load::Get(256), Figure::Cpu) => Some(0.5),
         (Load::Put(1), Figure::Cpu) => Some(0.8),

@@ -49,11 +49,11 @@ impl Results {
         let rounds = self.rounds(load, one, figure).zip(self.rounds(load, other, figure));
         let ratios = Spread::of(rounds.map(|(one, other)| Some(one? / other.filter(|other| *other > 0.0)?)))?;
         let goal = match (one, other) {
-            (Store::Aspen(threads), Store::Etcd) => goals::ratio_max(load, figure, threads),
+            (Store::Aspen(threads), Store::Etcd) => goals::ratio(load, figure, threads),
             _ => None,
         };
         Some(match goal {
-            Some(goal) if ratios.median <= goal => format!("{ratios}, meets {goal}"),
+            Some(goal) if goals::is_met(figure, ratios.median, goal) => format!("{ratios}, meets {goal}"),
             Some(goal) => format!("{ratios}, misses {goal}"),
             None => ratios.to_string(),
         })
@@ -147,6 +147,12 @@ mod tests {
         let text = shown([Store::Aspen(1), Store::Etcd], &rounds);
         assert!(text.contains("300 (200–820)") && text.contains("0.820 (0.500–1.500), misses 0.8"), "{text}");
         assert!(shown([Store::Aspen(4), Store::Etcd], &rounds).contains("meets 0.85"));
+    }
+
+    #[test]
+    fn a_rate_meets_its_goal_from_above() {
+        assert!(goals::is_met(Figure::Rate, 1.0, 0.95));
+        assert!(!goals::is_met(Figure::Rate, 0.9, 0.95));
     }
 
     #[test]
