@@ -62,6 +62,7 @@ struct State {
     locked_dirs: BTreeSet<PathBuf>,
     faults: Faults,
     operations: u64,
+    written_bytes: u64,
     disorder: Disorder,
     cut: Option<PowerCut>,
 }
@@ -107,6 +108,7 @@ impl SimulatedDisk {
             locked_dirs: BTreeSet::new(),
             faults: Faults::default(),
             operations: 0,
+            written_bytes: 0,
             disorder: Disorder::default(),
             cut: None,
         })
@@ -291,6 +293,11 @@ impl SimulatedDisk {
     /// Operations so far that changed something, or should have.
     pub fn operations(&self) -> u64 {
         self.lock().operations
+    }
+
+    /// Bytes that were written to files so far. Space that was only allocated does not count.
+    pub fn written_bytes(&self) -> u64 {
+        self.lock().written_bytes
     }
 
     /// A file's bytes, as its readers see them.

@@ -45,11 +45,12 @@ const SEGMENT_ROOM_FACTOR: u64 = 8;
 /// Bytes that are filled with zeros and synced at once. A change that comes meanwhile has to wait.
 const FILL_STEP_BYTES: u64 = if IS_TEST { 16 << 10 } else { 256 << 10 };
 
-/// If writes are at least this long on average, a new file is allocated instead of filled with zeros.
-const LARGE_WRITE_BYTES: u64 = FILL_STEP_BYTES / 2;
+/// If writes are at least this long on average, a new file is allocated instead of filled with zeros. The zeros would
+/// double the bytes that the log writes, and the metadata that a sync must then update is small beside such a write.
+const LARGE_WRITE_BYTES: u64 = 16 << 10;
 
-/// Writes that the moving average spans. One value of the largest size among small ones does not raise the
-/// average to `LARGE_WRITE_BYTES`.
+/// Writes that the moving average spans. After one value of the largest size, 30 small writes bring the
+/// average below `LARGE_WRITE_BYTES` again.
 const MEAN_WRITES_COUNT: u64 = 16;
 
 /// The most files of purged segments that are kept for reuse, which saves filling a new file with zeros. With the default settings, the log

@@ -219,7 +219,14 @@ impl DiskFile for OpenFile {
     }
 
     fn write_all_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.change(Operation::Write, |state| state.write(self.id, offset, bytes))
+        self.change(Operation::Write, |state| {
+            state.written_bytes += bytes.len() as u64;
+            state.write(self.id, offset, bytes)
+        })
+    }
+
+    fn allocate(&self, offset: u64, length: u64) -> io::Result<()> {
+        self.change(Operation::Write, |state| state.write(self.id, offset, &vec![0; in_memory(length)]))
     }
 
     fn sync(&self) -> io::Result<()> {

@@ -3,7 +3,22 @@
 use super::*;
 
 /// An entry of this size takes a segment of its own.
-const LARGE_BYTES: usize = 40_000;
+const LARGE_BYTES: usize = 60_000;
+
+#[tokio::test]
+async fn new_log_with_writes_of_24_kib_is_written_once() {
+    const WRITES_COUNT: u64 = 200;
+    const ENTRY_BYTES: usize = 24 << 10;
+    let disk = simulated_disk();
+    let mut log = open_simulated(&disk, Arc::default());
+    for index in 0..WRITES_COUNT {
+        log.blocking_append([entry(1, index, ENTRY_BYTES)]).await.unwrap();
+    }
+    log.settle().await;
+    let written_bytes = disk.written_bytes();
+    let appended_bytes = WRITES_COUNT * ENTRY_BYTES as u64;
+    assert!((appended_bytes..2 * appended_bytes).contains(&written_bytes), "{written_bytes} bytes");
+}
 
 #[tokio::test]
 async fn segment_is_not_filled_in_steps_after_large_writes() {
