@@ -3,7 +3,7 @@
 //! The files of an in-memory node get half of the memory that is left after `PROCESS_BYTES`.
 
 use aspen_model::limits;
-use aspen_store::memory::{MEMORY_MIN_BYTES, MemorySizes};
+use aspen_store::memory::{AMPLE_BYTES, MEMORY_MIN_BYTES, MemorySizes};
 use bytesize::ByteSize;
 
 use crate::config::{Config, Storage};
@@ -31,8 +31,10 @@ pub(crate) fn sizes(config: &Config) -> MemorySizes {
     let files_bytes = matches!(config.storage, Storage::Memory).then(|| capacity_bytes(0));
     let cache_max_bytes = files_bytes.map_or(u64::MAX, |bytes| bytes / CACHE_DIVISOR);
     let cache_bytes = config.storage_options.cache_bytes.map(|bytes| bytes.min(cache_max_bytes));
-    let cache_beyond_default = |limit_bytes| {
-        cache_bytes.unwrap_or(0).saturating_sub(MemorySizes::within(limit_bytes).cache_bytes as u64)
+    let cache_beyond_default = |limit_bytes: u64| {
+        // What a larger limit adds to the default cache does not count, because the lowered limit may not add it.
+        let default_bytes = MemorySizes::within(limit_bytes.min(AMPLE_BYTES)).cache_bytes;
+        cache_bytes.unwrap_or(0).saturating_sub(default_bytes as u64)
     };
     let larger_request_bytes = config.kv.max_request_bytes.saturating_sub(limits::REQUEST_MAX_BYTES) as u64;
     let reserved_bytes = files_bytes.unwrap_or(0) + REQUEST_COPIES_COUNT * larger_request_bytes;

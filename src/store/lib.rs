@@ -50,7 +50,7 @@ pub struct StorageOptions {
 impl Default for StorageOptions {
     fn default() -> Self {
         Self {
-            cache_bytes: MemorySizes::LARGEST.cache_bytes as u64,
+            cache_bytes: MemorySizes::within(memory::AMPLE_BYTES).cache_bytes as u64,
             unsaved_max_bytes: MemorySizes::LARGEST.unsaved_bytes,
             spill_threshold_bytes: MemorySizes::LARGEST.spill_threshold_bytes,
             watch_events_bytes: MemorySizes::LARGEST.watch_events_bytes,

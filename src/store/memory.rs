@@ -14,13 +14,13 @@ pub mod fair_queue;
 
 use aspen_model::limits;
 
-/// The memory limit at and above which the caches and queues of the storage have their full size.
+/// The memory limit at and above which the queues of the storage have their full size, and its cache has 128 MiB.
 pub const AMPLE_BYTES: u64 = 1024 * 1024 * 1024;
 
 /// The least memory for a node under load. A lower limit gets the same sizes as this one.
 pub const MEMORY_MIN_BYTES: u64 = 96 * 1024 * 1024;
 
-/// The memory limit at and above which all limits on requests have their full size.
+/// The memory limit at and above which all limits on requests and the state's cache have their full size.
 const VAST_BYTES: u64 = 4 * AMPLE_BYTES;
 
 /// The largest memory limit that is divided among the components. A higher limit gets the same sizes as this one.
@@ -106,7 +106,10 @@ impl MemorySizes {
             MEMORY_MAX_BYTES.. => MEMORY_MAX_BYTES,
             _ => limit_bytes,
         } as usize;
-        let cache_bytes = scaled(STATE_CACHE_BYTES, limit);
+        // From 2 GiB on, the cache takes a sixteenth of the limit, so that a large list fits. It stops at 256 MiB, because
+        // writes alone fill a cache of any size, and the allocator can keep eight times that size after defragmentations.
+        let extra_cache_bytes = (at_most(limit, VAST_BYTES as usize) / 16).saturating_sub(STATE_CACHE_BYTES);
+        let cache_bytes = scaled(STATE_CACHE_BYTES, limit) + extra_cache_bytes;
         let unsaved_bytes = scaled(UNSAVED_MAX_BYTES, limit);
         let log_tail_bytes = scaled(LOG_TAIL_MAX_BYTES, limit);
         let log_queue_bytes = scaled(LOG_QUEUE_MAX_BYTES, limit);
@@ -142,11 +145,10 @@ impl MemorySizes {
             watch_events_bytes,
             open_bytes: left_bytes - input_bytes - operations_bytes - output_bytes,
             requests_count: scaled(limits::CLIENT_REQUESTS_MAX_COUNT, limit),
-            stream_window_bytes: match limit_bytes {
-                ..VAST_BYTES => {
-                    scaled(STREAM_WINDOW_MAX_BYTES, limit).next_multiple_of(STREAM_WINDOW_MIN_BYTES)
-                }
-                VAST_BYTES.. => VAST_STREAM_WINDOW_BYTES,
+            stream_window_bytes: if limit_bytes < VAST_BYTES {
+                scaled(STREAM_WINDOW_MAX_BYTES, limit).next_multiple_of(STREAM_WINDOW_MIN_BYTES)
+            } else {
+                VAST_STREAM_WINDOW_BYTES
             },
             is_scarce: limit_bytes < SCARCE_BYTES,
         }
@@ -181,6 +183,8 @@ mod tests {
         let sizes = [96, 256, 512, 1024].map(|mib| MemorySizes::within(mib << 20));
         assert_eq!(sizes.map(|sizes| sizes.cache_bytes >> 20), [6, 27, 60, 128]);
         assert_eq!(sizes.map(|sizes| sizes.stream_window_bytes >> 10), [32, 32, 64, 128]);
+        let sizes = [2, 3, 4, 24].map(|gib| MemorySizes::within(gib << 30));
+        assert_eq!(sizes.map(|sizes| sizes.cache_bytes >> 20), [128, 192, 256, 256]);
     }
 
     #[test]

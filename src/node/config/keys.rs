@@ -374,7 +374,7 @@ pub const KEYS: &[Key] = &[
     Key::new("storage_options.cache_bytes", Kind::Number(MIB..=TIB), Default::Unset { example: "134217728" })
         .allows("{min} to {max} bytes")
         .description("The size of the page cache for `state.redb`. If it is not set, it follows the memory \
-            limit, up to 128 MiB."),
+            limit, up to 256 MiB."),
     // Each checkpoint is an fsync, and a start replays all changes since the last one.
     Key::new("storage_options.checkpoint_interval_ms", Kind::Number(100..=600_000),
             Default::Number(CHECKPOINT_INTERVAL_MS))

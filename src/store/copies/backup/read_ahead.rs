@@ -25,7 +25,7 @@ use bytes::Bytes;
 use self::runs::Runs;
 use crate::copies::snapshot::files::TemporaryFile;
 use crate::files::format::blocks::SNAPSHOT_CHUNK_MAX_BYTES;
-use crate::memory::MemorySizes;
+use crate::memory::{AMPLE_BYTES, MemorySizes};
 use crate::mvcc::encoding::{ChangeId, KeyMeta};
 use crate::mvcc::error::StateError;
 use crate::mvcc::head::Head;
@@ -63,7 +63,7 @@ const RUN_MEMORY_DIVISOR: usize = 4;
 
 /// The bytes of memory for sorting the rows of a backup. Returns `None` if sorting would save no random reads at this state's size.
 pub(crate) fn memory_bytes_for(file_bytes: u64, keys: u64, cache_bytes: usize) -> Option<usize> {
-    let [least, most] = [MemorySizes::within(0), MemorySizes::LARGEST].map(|sizes| sizes.cache_bytes / 2);
+    let [least, most] = [0, AMPLE_BYTES].map(|limit| MemorySizes::within(limit).cache_bytes / 2);
     let memory_bytes = (cache_bytes / 2).clamp(least, most);
     let runs_count = file_bytes / (memory_bytes / RUN_MEMORY_DIVISOR) as u64;
     let is_worthwhile = file_bytes / 2 > cache_bytes as u64
