@@ -348,7 +348,7 @@ impl Listing {
         let row = match output {
             _ if self.request.keys_only => None,
             Output::Keys(_) => Some(ValueRow::find(tables, key, &live)?),
-            Output::Encoded(encoded) => Some(encoded.find(tables, key, &live)?),
+            Output::Encoded(encoded) => Some(ValueRow::find_in(&mut encoded.row_buffer, tables, key, &live)?),
         };
         let most = row.as_ref().map_or(key.len(), ValueRow::bytes) + limits::KV_OVERHEAD_BYTES;
         if most > *bytes_left {

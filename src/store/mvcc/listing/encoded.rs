@@ -10,7 +10,6 @@ use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 use crate::mvcc::encoding::KeyMeta;
 use crate::mvcc::error::StateError;
 use crate::mvcc::read::ValueRow;
-use crate::mvcc::tables::Tables;
 
 // The fields of `KeyValue`.
 const KEY: u32 = 1;
@@ -31,21 +30,12 @@ pub(super) struct EncodedKeys {
     field: u32,
     bytes: Vec<u8>,
     /// Each row that is stored in two parts is joined here.
-    row_buffer: BytesMut,
+    pub(super) row_buffer: BytesMut,
 }
 
 impl EncodedKeys {
     pub(super) fn new(field: u32, max_bytes: usize) -> Self {
         Self { field, bytes: Vec::with_capacity(max_bytes), row_buffer: BytesMut::new() }
-    }
-
-    pub(super) fn find(
-        &mut self,
-        tables: &Tables,
-        key: &[u8],
-        live: &KeyMeta,
-    ) -> Result<ValueRow, StateError> {
-        ValueRow::find_in(&mut self.row_buffer, tables, key, live)
     }
 
     /// Adds a key, with the value of `row` if there is one. Returns the length of the value.
