@@ -35,6 +35,9 @@ const KEPT_MAX_BYTES: usize = 8 * 1024 * 1024;
 /// Longest last chunk of an operation's keys that is merged into the surrounding bytes. The operation's reserved memory covers it.
 const JOINED_MAX_BYTES: usize = 256;
 
+/// What JSON usually adds to the base64 of a key and its value: the names of the fields, and the numbers.
+const JSON_OVERHEAD_BYTES: usize = 128;
+
 /// The bytes of a reply.
 pub(super) type Chunks = BoxStream<'static, Result<Bytes, KvError>>;
 
@@ -326,7 +329,8 @@ impl Field {
     }
 
     fn json(self, kvs: &[KeyValue], has_begun: bool) -> Vec<u8> {
-        let mut text = Vec::new();
+        let lengths = kvs.iter().map(|kv| (kv.key.len() + kv.value.len()) * 4 / 3 + JSON_OVERHEAD_BYTES);
+        let mut text = Vec::with_capacity(lengths.sum());
         for kv in kvs {
             text.extend_from_slice(match self {
                 _ if has_begun || !text.is_empty() => b",",
