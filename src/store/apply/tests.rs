@@ -115,7 +115,7 @@ fn pairs(reply: &RangeResponse) -> Vec<(String, String)> {
 }
 
 fn rows(tables: &Tables, table: Table) -> usize {
-    dump(tables).iter().filter(|row| row.0 == table).count()
+    dump(tables).unwrap().iter().filter(|row| row.0 == table).count()
 }
 
 #[test]
@@ -167,7 +167,7 @@ fn later_operations_of_a_transaction_see_earlier_ones() {
 fn write_that_is_refused_changes_nothing() {
     let mut tables = TableWriter::default();
     apply(&mut tables, &put("a", "1")).unwrap();
-    let stands = dump(&tables);
+    let stands = dump(&tables).unwrap();
     let keeps = PutRequest { ignore_value: true, ..PutRequest::new("absent", "") };
     for (op, code) in [
         (keeps.into(), "key_not_found"),
@@ -175,7 +175,7 @@ fn write_that_is_refused_changes_nothing() {
     ] {
         let refused = Request::all(vec![put_op("b", "2"), delete_op("a"), op]);
         assert_eq!(apply(&mut tables, &refused).unwrap_err().code(), code);
-        assert_eq!(dump(&tables), stands);
+        assert_eq!(dump(&tables).unwrap(), stands);
     }
 }
 
@@ -226,11 +226,11 @@ fn in_version_2_a_large_delete_is_one_revision_and_can_be_taken_back() {
     }
     applier.finish();
     let raised = |request| Request { follows_version_2: true, ..request };
-    let stands = dump(&tables);
+    let stands = dump(&tables).unwrap();
     let keeps = PutRequest { ignore_value: true, ..PutRequest::new("absent", "") };
     let refused = Request::all(vec![DeleteRangeRequest::from(prefix("k")).into(), keeps.into()]);
     assert_eq!(apply(&mut tables, &raised(refused)).unwrap_err().code(), "key_not_found");
-    assert!(dump(&tables) == stands, "a refused write leaves no trace");
+    assert!(dump(&tables).unwrap() == stands, "a refused write leaves no trace");
 
     let reply = apply(&mut tables, &raised(Request::delete(prefix("k")))).unwrap();
     assert_eq!(deleted(&reply), i64::try_from(total).unwrap());
@@ -287,7 +287,7 @@ fn write_that_looks_at_too_much_is_refused_and_taken_back() {
     for number in 0..keys {
         apply(&mut tables, &put(&format!("k{number:03}"), &value)).unwrap();
     }
-    let stands = dump(&tables);
+    let stands = dump(&tables).unwrap();
     let is_short = |range| {
         let operand = TargetUnion::Value("y".into());
         let KeyRange { key, range_end } = range;
@@ -296,7 +296,7 @@ fn write_that_looks_at_too_much_is_refused_and_taken_back() {
     let success = vec![put_op("new", "")];
     let looks = TxnRequest { compare: vec![is_short(prefix("k"))], success, failure: Vec::new() };
     assert_eq!(apply(&mut tables, &Request::new(looks)).unwrap_err().code(), "reads_too_much");
-    assert!(dump(&tables) == stands, "a refused write leaves no trace");
+    assert!(dump(&tables).unwrap() == stands, "a refused write leaves no trace");
 }
 
 #[test]
@@ -308,10 +308,10 @@ fn sorted_read_after_puts_that_would_be_too_long_is_refused() {
     let oldest =
         RangeRequest { limit: 2, sort_target: SortTarget::Mod.into(), ..RangeRequest::from(prefix("")) };
     assert_eq!(found(&apply(&mut tables, &Request::all(vec![oldest.clone().into()])).unwrap())[0].count, 4);
-    let stands = dump(&tables);
+    let stands = dump(&tables).unwrap();
     let moves = Request::all(vec![put_op("a", "2"), put_op("b", "2"), oldest.into()]);
     assert_eq!(apply(&mut tables, &moves).unwrap_err().code(), "returns_too_much");
-    assert_eq!(dump(&tables), stands);
+    assert_eq!(dump(&tables).unwrap(), stands);
 }
 
 #[test]
@@ -457,10 +457,10 @@ fn retry_in_a_session_gets_the_first_reply_and_changes_nothing() {
     let first = session(1, 1, 0, put("a", "1"));
     let reply = apply(&mut tables, &first).unwrap();
     apply(&mut tables, &put("a", "2")).unwrap();
-    let stands = dump(&tables);
+    let stands = dump(&tables).unwrap();
     let again = apply(&mut tables, &first).unwrap();
     assert_eq!(again, Reply { replayed: true, ..reply });
-    assert_eq!(dump(&tables), stands);
+    assert_eq!(dump(&tables).unwrap(), stands);
 
     apply(&mut tables, &session(1, 5, 0, put("a", "5"))).unwrap();
     let error = apply(&mut tables, &first).unwrap_err();

@@ -304,14 +304,15 @@ pub(crate) type Row = (Table, Vec<u8>, Vec<u8>);
 
 /// All rows of all tables.
 #[cfg(test)]
-pub(crate) fn dump(tables: &Tables) -> Vec<Row> {
-    let rows = Table::ALL.into_iter().flat_map(|table| {
-        tables.all_rows(table).unwrap().map(move |row| {
-            let (key, value) = row.unwrap();
-            (table, key.to_vec(), value.to_vec())
-        })
-    });
-    rows.collect()
+pub(crate) fn dump(tables: &Tables) -> Result<Vec<Row>, StateError> {
+    let mut rows = Vec::new();
+    for table in Table::ALL {
+        for row in tables.all_rows(table)? {
+            let (key, value) = row?;
+            rows.push((table, key.to_vec(), value.to_vec()));
+        }
+    }
+    Ok(rows)
 }
 
 /// Layers of changes that take no more writes, and wait for a checkpoint to write them to disk.

@@ -439,7 +439,7 @@ impl Store {
 
     #[cfg(test)]
     pub(crate) fn dump(&self) -> Vec<crate::mvcc::tables::Row> {
-        crate::mvcc::tables::dump(&self.tables())
+        crate::mvcc::tables::dump(&self.tables()).unwrap()
     }
 
     #[cfg(test)]

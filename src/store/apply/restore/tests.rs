@@ -121,7 +121,7 @@ fn steps_that_come_again_change_nothing() {
     let all = steps(&backup, id(1), false);
     for count in 1..=all.len() {
         step(&mut tables, &all[count - 1]).unwrap();
-        let stands = dump(&tables);
+        let stands = dump(&tables).unwrap();
         let restored = Head::load(&tables).unwrap().revisions.current;
         for late in &all[..count] {
             match step(&mut tables, late) {
@@ -130,7 +130,7 @@ fn steps_that_come_again_change_nothing() {
                 }
                 Err(error) => assert!(matches!(error, KvError::NoSuchRestore { .. }), "{error}"),
             }
-            assert_eq!(dump(&tables), stands, "{late:?} after {count} steps");
+            assert_eq!(dump(&tables).unwrap(), stands, "{late:?} after {count} steps");
         }
     }
     apply(&mut tables, &put("a", "newer")).unwrap();
@@ -143,11 +143,11 @@ fn steps_that_come_again_change_nothing() {
 fn keys_are_replaced_only_where_the_restore_may() {
     let backup = store(&[("a", "1")]);
     let mut tables = store(&[("z", "mine")]);
-    let stands = dump(&tables);
+    let stands = dump(&tables).unwrap();
     let all = steps(&backup, id(1), false);
     let error = step(&mut tables, &all[0]).unwrap_err();
     assert_eq!(error, KvError::NotEmpty { keys: 1, revision: Revision(3) });
-    assert_eq!(dump(&tables), stands);
+    assert_eq!(dump(&tables).unwrap(), stands);
 
     let mut tables = TableWriter::default();
     step(&mut tables, &all[0]).unwrap();
@@ -173,10 +173,10 @@ fn another_restore_or_an_abort_throws_away_what_was_staged() {
     step(&mut tables, &second[1]).unwrap();
     assert!(step(&mut tables, &RestoreStep::abort(Some(id(1)))).unwrap().replayed, "not its own");
     assert_eq!(tables.all_rows(Table::StagedKeys).unwrap().count(), 1);
-    let stands = dump(&store(&[("z", "mine")]));
+    let stands = dump(&store(&[("z", "mine")])).unwrap();
     for abort in [Some(id(2)), None] {
         step(&mut tables, &RestoreStep::abort(abort)).unwrap();
-        assert_eq!(dump(&tables), stands, "nothing is left of it");
+        assert_eq!(dump(&tables).unwrap(), stands, "nothing is left of it");
         step(&mut tables, &second[0]).unwrap();
     }
 }
@@ -189,9 +189,9 @@ fn chunks_out_of_order_altered_or_missing_are_refused_and_nothing_is_staged() {
     let [begin, first, second, commit] = &steps(&backup, id(1), true)[..] else { panic!("two chunks") };
     step(&mut tables, begin).unwrap();
     let refused = |tables: &mut TableWriter, wrong: &RestoreStep| {
-        let stands = dump(tables);
+        let stands = dump(tables).unwrap();
         let error = step(tables, wrong).unwrap_err();
-        assert!(dump(tables) == stands, "something was changed by {error}");
+        assert!(dump(tables).unwrap() == stands, "something was changed by {error}");
         error
     };
     let error = refused(&mut tables, second);
@@ -224,12 +224,12 @@ fn chunk_of_a_lower_revision_than_its_keys_is_refused() {
 fn restores_leave_revisions_and_versions_to_the_writes_that_follow() {
     let begin = |revision| RestoreStep::begin(id(2), Revision(revision), true);
     let mut tables = store(&[("a", "1")]);
-    let stands = dump(&tables);
+    let stands = dump(&tables).unwrap();
     let last = RESTORE_REVISION_MAX - GAP;
     for revision in [last + 1, limits::BACKUP_REVISION_MAX] {
         assert_eq!(step(&mut tables, &begin(revision)).unwrap_err().code(), "bad_restore");
     }
-    assert_eq!(dump(&tables), stands);
+    assert_eq!(dump(&tables).unwrap(), stands);
 
     step(&mut tables, &begin(last)).unwrap();
     let totals = BackupTotals { checksum: Totals::default().checksum, ..BackupTotals::default() };
@@ -252,9 +252,9 @@ fn store_that_lost_its_newest_writes_keeps_its_keys_and_moves_on() {
     let move_on = RestoreStep::raise_revision(id(1));
     assert_eq!(step(&mut tables, &move_on).unwrap().revision, at(5));
     assert_eq!(revisions(&tables), (5 + GAP, 5 + GAP));
-    let stands = dump(&tables);
+    let stands = dump(&tables).unwrap();
     assert!(step(&mut tables, &move_on).unwrap().replayed);
-    assert_eq!(dump(&tables), stands);
+    assert_eq!(dump(&tables).unwrap(), stands);
     assert_eq!(pairs(&tables), [("b".into(), "2".into())]);
     apply(&mut tables, &put("a", "3")).unwrap();
     apply(&mut tables, &put("b", "3")).unwrap();

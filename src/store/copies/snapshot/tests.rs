@@ -122,7 +122,7 @@ fn row_larger_than_a_chunk_has_one_of_its_own() {
         (Table::Meta, b"c".to_vec(), Vec::new()),
     ];
     let original = tables(rows);
-    assert_eq!(dump(&read_back(&written(&original)).unwrap()), dump(&original));
+    assert_eq!(dump(&read_back(&written(&original)).unwrap()).unwrap(), dump(&original).unwrap());
 }
 
 #[tokio::test]
@@ -202,7 +202,7 @@ proptest! {
         let original = tables(
             rows.flat_map(|(table, rows)| rows.into_iter().map(move |(key, value)| (table, key, value))),
         );
-        prop_assert_eq!(dump(&read_back(&written(&original)).unwrap()), dump(&original));
+        prop_assert_eq!(dump(&read_back(&written(&original)).unwrap()).unwrap(), dump(&original).unwrap());
     }
 
     #[test]

@@ -79,7 +79,7 @@ fn catch_up_and_compare(mut member: TableWriter, entries: &[Entry], dir: &Path) 
     let checkpoint = missing.end;
     let missing = entries.iter().filter(|entry| missing.contains(&entry.log_id.index)).cloned();
     batch::replay(&mut member, missing.collect()).unwrap();
-    assert_same_rows(&dump(&member), &dump(&converted), checkpoint);
+    assert_same_rows(&dump(&member).unwrap(), &dump(&converted).unwrap(), checkpoint);
 
     let (_, reply_bytes): (u64, u64) = old.fact(b"sessions").unwrap();
     assert_eq!(head::load::<u64>(&member, sessions::REPLY_BYTES).unwrap(), reply_bytes);
@@ -185,7 +185,7 @@ async fn content(disk: Arc<dyn Disk>) -> Content {
     assert_eq!(admissions::cluster_version(&tables).unwrap(), ClusterVersion::SECOND);
     let mut log = DiskLog::open_on(disk, &dir.join(LOG_DIR), Arc::default()).unwrap();
     Content {
-        rows: dump(&tables),
+        rows: dump(&tables).unwrap(),
         entries: log.reader().try_get_log_entries(..).await.unwrap(),
         vote: log.reader().read_vote().await.unwrap(),
         committed: log.read_committed().await.unwrap(),

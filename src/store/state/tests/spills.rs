@@ -72,14 +72,14 @@ impl Pair {
             panic!("a reply is missing")
         };
         assert_eq!(result, expected);
-        assert!(self.state.dump() == dump(&self.model));
+        assert!(self.state.dump() == dump(&self.model).unwrap());
         result.map(drop)
     }
 
     fn assert_checkpoint_has_all(&self) {
         assert!(self.state.state.checkpoint().unwrap());
-        assert!(self.state.dump() == dump(&self.model));
-        assert!(self.rows_after_power_cut() == dump(&self.model));
+        assert!(self.state.dump() == dump(&self.model).unwrap());
+        assert!(self.rows_after_power_cut() == dump(&self.model).unwrap());
         assert_eq!(temporary_files_count(&self.disk), 0);
     }
 
@@ -165,7 +165,7 @@ fn a_power_cut_at_any_step_of_a_spilled_write_leaves_all_of_it_or_none() {
         if !is_saved && state.dump() == before {
             state.state.apply(&entries).unwrap();
         }
-        assert!(state.dump() == dump(&model), "step {step}");
+        assert!(state.dump() == dump(&model).unwrap(), "step {step}");
     }
 }
 
@@ -240,7 +240,9 @@ fn a_defragmentation_gets_the_spilled_changes_of_a_checkpoint() {
         write_change_block(&transaction, &read_block(&mut unread, Part::Header).unwrap().unwrap().1).unwrap();
     }
     transaction.commit().unwrap();
-    assert!(dump(&Tables::on(DiskTables::open(&copy, Arc::new(())).unwrap())) == dump(&tables));
+    assert!(
+        dump(&Tables::on(DiskTables::open(&copy, Arc::new(())).unwrap())).unwrap() == dump(&tables).unwrap()
+    );
 }
 
 proptest! {

@@ -9,9 +9,7 @@ use super::model::{Model, count};
 use super::store::{Store, dir, snapshot_dir};
 use crate::copies::snapshot::format;
 use crate::files::disk::SimulatedDisk;
-use crate::mvcc::error::StateError;
-use crate::mvcc::table::Table;
-use crate::mvcc::tables::{Row, TableWriter, Tables, dump};
+use crate::mvcc::tables::{TableWriter, dump};
 use crate::types::Vote;
 
 /// What is broken, in a sentence.
@@ -135,8 +133,9 @@ fn applied_stays_in_the_log(model: &Model, found: Found) -> Result<(), Broken> {
 pub(super) fn state_is_the_one_at(model: &Model, store: &Store, applied: u64) -> Result<(), Broken> {
     ensure!(applied <= model.committed, "{applied} entries are applied, {} committed", model.committed);
     let state = store.state.on_disk();
-    let is = state.read_tables(read_rows).map_err(|error| format!("reading the state: {error}"))?;
-    let should = dump(model.state(applied));
+    // A write of another thread can meet the next power cut while this reads.
+    let is = state.read_tables(dump).map_err(|error| format!("reading the state: {error}"))?;
+    let should = dump(model.state(applied)).unwrap();
     if is == should {
         return Ok(());
     }
@@ -146,18 +145,6 @@ pub(super) fn state_is_the_one_at(model: &Model, store: &Store, applied: u64) ->
         is.len(),
         should.len()
     ))
-}
-
-/// Returns an error instead of panicking, because a write of another thread can meet the next power cut while this reads.
-fn read_rows(tables: &Tables) -> Result<Vec<Row>, StateError> {
-    let mut rows = Vec::new();
-    for table in Table::ALL {
-        for row in tables.all_rows(table)? {
-            let (key, value) = row?;
-            rows.push((table, key.to_vec(), value.to_vec()));
-        }
-    }
-    Ok(rows)
 }
 
 fn revision_never_goes_backwards(model: &Model, store: &Store) -> Result<(), Broken> {
@@ -187,7 +174,7 @@ async fn snapshot_is_whole(model: &Model, store: &mut Store, found: Found) -> Re
     })
     .map_err(|error| format!("the snapshot of {entries} entries: {error}"))?;
     ensure!(
-        dump(&tables) == dump(model.state(entries)),
+        dump(&tables).unwrap() == dump(model.state(entries)).unwrap(),
         "the snapshot of {entries} entries does not hold the state after them"
     );
     Ok(())

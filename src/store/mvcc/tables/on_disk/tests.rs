@@ -39,8 +39,8 @@ impl Twins {
         commit(&self.database, |transaction| write_changes(transaction, &changes));
         let disk = DiskTables::open(&self.database, self.database.clone()).unwrap();
         self.on_disk.saved(&changes, disk.clone());
-        let rows = dump(&self.in_memory);
-        assert!(dump(&Tables::on(disk.clone())) == rows);
+        let rows = dump(&self.in_memory).unwrap();
+        assert!(dump(&Tables::on(disk.clone())).unwrap() == rows);
         for (table, key, row) in rows {
             assert!(*disk.get_in(&mut bytes::BytesMut::new(), table, &key).unwrap().unwrap() == *row);
         }
