@@ -118,9 +118,9 @@ impl Actor for RaftActor {
 }
 
 async fn report_failure(raft: RaftHandle, actor: ActorRef<RaftMessage>) {
-    // The server metrics change less often than the full metrics. Their channel closes when Raft's core task
-    // ends, and by then the full metrics hold the reason.
-    let mut alive = raft.server_metrics();
+    // Unlike the metrics, the vote does not change with each append. Its channel closes when Raft's core task
+    // ends, and by then the metrics hold the reason.
+    let mut alive = raft.watch_vote_progress();
     while alive.changed().await.is_ok() {}
     let reason = match &raft.metrics().borrow_watched().running_state {
         Err(fatal) => fatal.to_string(),
