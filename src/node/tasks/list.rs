@@ -124,9 +124,7 @@ fn storage(
 fn membership(tasks: &Tasks<'_>, member: &Member<'_>) {
     let Member { resources, started, services, sessions, .. } = member;
 
-    tasks.keep_fallible("membership", *started, |started| {
-        peers::follow_membership(started.raft, started.dialer)
-    });
+    tasks.keep_fallible("membership", *started, peers::follow_membership);
     tasks.keep("elections", &services.replica, timers::campaign);
     tasks.keep("standby-connections", *started, |started| standby::keep_open(started.raft, started.dialer));
     tasks.keep(

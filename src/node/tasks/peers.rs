@@ -4,40 +4,33 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use aspen_membership::members::Members;
-use aspen_raft::RaftHandle;
 use aspen_store::metadata::Metadata;
 use aspen_transport::Dialer;
 use aspen_transport::ticket::node::NodeTicket;
 use futures::StreamExt;
-use futures::future::pending;
-use openraft::async_runtime::WatchReceiver;
 
 use crate::data_dir;
 use crate::data_dir::DataDirError;
+use crate::startup::raft::StartedRaft;
 
 /// Pause before the node's ticket is written again after the disk was full.
 const ENDPOINT_FILE_RETRY_MS: u64 = 1_000;
 
 /// Admits members, and disconnects past members.
-pub(super) async fn follow_membership(raft: RaftHandle, dialer: Dialer) -> Result<(), anyhow::Error> {
-    // Watch the server metrics, because Raft's other metrics change several times for every entry.
-    let mut metrics = raft.server_metrics();
+pub(super) async fn follow_membership(started: StartedRaft) -> Result<(), anyhow::Error> {
+    let StartedRaft { raft, consensus, dialer, .. } = &started;
     let mut last = None;
     // The log index of a membership that the state may not have applied yet.
     let mut awaited = None;
     loop {
-        let membership = metrics.borrow_watched().membership_config.clone();
-        if last.as_ref() != Some(&membership) {
-            dialer.cut_off(&dialer.book().set_members(Members::of(&membership)));
-            awaited = membership.log_id().map(|log_id| log_id.index);
-            last = Some(membership);
-        }
+        let changed = consensus.await_roles(raft, |roles| {
+            (last.as_ref() != Some(&roles.membership_config)).then(|| roles.membership_config.clone())
+        });
         tokio::select! {
-            changed = metrics.changed() => {
-                if changed.is_err() {
-                    // Raft has stopped, and its actor reports the reason.
-                    pending::<()>().await;
-                }
+            membership = changed => {
+                dialer.cut_off(&dialer.book().set_members(Members::of(&membership)));
+                awaited = membership.log_id().map(|log_id| log_id.index);
+                last = Some(membership);
             }
             learned = dialer.learn_of_former_members(awaited.unwrap_or_default()), if awaited.is_some() => {
                 learned?;

@@ -12,6 +12,7 @@ use aspen_store::types::{TypeConfig, Vote};
 use futures::{Stream, StreamExt};
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
+use openraft::metrics::RaftServerMetrics;
 use openraft::raft::AppendEntriesRequest;
 use tokio::sync::Notify;
 
@@ -23,6 +24,9 @@ use super::gate::ElectionGate;
 use super::heartbeat_gaps::HeartbeatGaps;
 use super::quorum_clock::QuorumClock;
 use crate::RaftHandle;
+
+/// A node's view of the vote, its own role, the leader and the members.
+pub type Roles = RaftServerMetrics<TypeConfig>;
 
 /// What this node knows of its leader, and of itself while it leads.
 #[derive(Debug, Default)]
@@ -188,27 +192,32 @@ impl ConsensusState {
         self.lock().leader.filter(|(heard, _)| *heard > term).map(|(_, leader)| leader)
     }
 
-    /// Waits until this node learns that `leader` no longer leads. Unlike a wait on Raft's metrics, it wakes
-    /// only for elections and membership changes, and not for every entry.
-    pub async fn deposed(&self, raft: &RaftHandle, leader: NodeId) {
+    /// Waits until `find` finds something in Raft's vote, role, leader or members, and returns it. Unlike a wait on Raft's
+    /// metrics, it wakes only for elections and membership changes, and it does not end when Raft does. `find` must be quick,
+    /// because Raft cannot update its metrics meanwhile.
+    pub async fn await_roles<T>(&self, raft: &RaftHandle, find: impl Fn(&Roles) -> Option<T>) -> T {
         let server_metrics = raft.server_metrics();
         loop {
             let changed = self.roles_changed.notified();
-            let (state, current, term) = {
-                let metrics = server_metrics.borrow_watched();
-                (metrics.state, metrics.current_leader, metrics.vote.leader_id().term)
-            };
-            if state == ServerState::Shutdown
-                || (current != Some(leader) && self.leader_after(term) != Some(leader))
-            {
-                return;
+            if let Some(found) = find(&server_metrics.borrow_watched()) {
+                return found;
             }
             changed.await;
         }
     }
 
+    /// Waits until this node learns that `leader` no longer leads, or Raft stops.
+    pub async fn deposed(&self, raft: &RaftHandle, leader: NodeId) {
+        let deposition = |roles: &Roles| {
+            let term = roles.vote.leader_id().term;
+            let leads = roles.current_leader == Some(leader) || self.leader_after(term) == Some(leader);
+            (roles.state == ServerState::Shutdown || !leads).then_some(())
+        };
+        self.await_roles(raft, deposition).await;
+    }
+
     /// Notifies `roles_changed` until Raft ends. openraft's server metrics also have the time of the leader's last message, so
-    /// they would wake each forwarded request for every append.
+    /// they would wake each caller of `await_roles` for every append.
     pub(super) fn follow_roles(self: Arc<Self>, raft: &RaftHandle) -> impl Future<Output = ()> + use<> {
         let mut metrics = raft.server_metrics();
         let mut last = None;
