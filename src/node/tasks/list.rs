@@ -9,7 +9,7 @@ use aspen_cluster::comparison::Comparison;
 use aspen_cluster::connections::Connections;
 use aspen_cluster::placement;
 use aspen_raft::backend::ClusterController;
-use aspen_raft::consensus::{observe, snapshot_policy};
+use aspen_raft::consensus::snapshot_policy;
 use aspen_service::leader::reconfiguration::window;
 use aspen_service::maintenance::compactor;
 use aspen_service::maintenance::disk::{abandoned_restore, monitor, reclaim};
@@ -143,8 +143,8 @@ fn membership(tasks: &Tasks<'_>, member: &Member<'_>) {
         |(services, metadata)| window::keep_time(services, metadata),
     );
     tasks.keep("removal", &services.replica, removal::watch);
-    tasks.once("leaders", &(started.raft.clone(), services.replica.clone()), |(raft, replica)| {
-        observe::log_leaders(raft, move |leader| replica.name_of(leader))
+    tasks.keep("leaders", &((*started).clone(), services.replica.clone()), |(started, replica)| async move {
+        started.consensus.log_leaders(&started.raft, move |leader| replica.name_of(leader)).await;
     });
     tasks.keep("sessions", sessions, |sessions| async move { sessions.run().await });
 }

@@ -143,31 +143,6 @@ fn quorum_lost_for(metrics: &Metrics, timings: &RaftTimings) -> Option<Duration>
     (silent > Duration::from_millis(timings.quorum_lost_after_ms())).then_some(silent)
 }
 
-/// Logs and counts each change of the leader. Returns when Raft has ended.
-pub async fn log_leaders(raft: RaftHandle, name_of: impl Fn(NodeId) -> Option<String>) {
-    let mut metrics = raft.server_metrics();
-    let mut logged = None;
-    loop {
-        let (leader, term) = {
-            let metrics = metrics.borrow_and_update();
-            // A leader that was restarted still holds its own vote, and does not lead.
-            let leads = |leader: &NodeId| *leader != metrics.id || metrics.state == ServerState::Leader;
-            (metrics.current_leader.filter(leads), metrics.vote.leader_id().term)
-        };
-        if let Some(leader) = leader
-            && logged != Some((leader, term))
-        {
-            let machine = name_of(leader).map(|name| format!(", on {name}")).unwrap_or_default();
-            tracing::info!("node {leader} leads in term {term}{machine}");
-            ::metrics::counter!("aspen_raft_leader_changes_total").increment(1);
-            logged = Some((leader, term));
-        }
-        if metrics.changed().await.is_err() {
-            return;
-        }
-    }
-}
-
 /// Formats node IDs as a comma-separated list, for messages.
 pub fn format_ids(ids: impl Iterator<Item = NodeId>) -> String {
     ids.map(|id| id.to_string()).collect::<Vec<_>>().join(", ")

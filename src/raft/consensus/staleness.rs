@@ -216,6 +216,24 @@ impl ConsensusState {
         self.await_roles(raft, deposition).await;
     }
 
+    /// Logs and counts each change of the leader. It never returns.
+    pub async fn log_leaders(&self, raft: &RaftHandle, name_of: impl Fn(NodeId) -> Option<String>) {
+        let mut logged = None;
+        loop {
+            let new_leader = move |roles: &Roles| {
+                // A leader that was restarted still holds its own vote, and does not lead.
+                let leads = |leader: &NodeId| *leader != roles.id || roles.state == ServerState::Leader;
+                let current = (roles.current_leader.filter(leads)?, roles.vote.leader_id().term);
+                (logged != Some(current)).then_some(current)
+            };
+            let (leader, term) = self.await_roles(raft, new_leader).await;
+            let machine = name_of(leader).map(|name| format!(", on {name}")).unwrap_or_default();
+            tracing::info!("node {leader} leads in term {term}{machine}");
+            metrics::counter!("aspen_raft_leader_changes_total").increment(1);
+            logged = Some((leader, term));
+        }
+    }
+
     /// Notifies `roles_changed` until Raft ends. openraft's server metrics also have the time of the leader's last message, so
     /// they would wake each caller of `await_roles` for every append.
     pub(super) fn follow_roles(self: Arc<Self>, raft: &RaftHandle) -> impl Future<Output = ()> + use<> {
