@@ -96,7 +96,8 @@ impl Traffic {
         all.flat_map(|traffic| [(traffic, true), (traffic, false)])
     }
 
-    fn counter(self, is_ok: bool) -> Counter {
+    /// Looks up the counter of this result. A caller that counts often keeps it.
+    pub fn counter(self, is_ok: bool) -> Counter {
         let result = result(is_ok);
         match self {
             Self::Dial => metrics::counter!(DIALS_TOTAL, "result" => result),

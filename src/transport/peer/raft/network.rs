@@ -244,10 +244,10 @@ impl NetStreamAppend<TypeConfig> for PeerClient {
             let replacements = &self.dialer.links.replacements;
             let opened_at = replacements.load(Ordering::Acquire);
             let pipe = self.open_pipe(input).await.inspect_err(|_| append.count(false))?;
+            let answered = append.counter(true);
             let results = futures::stream::unfold(Some(pipe), move |pipe| async move {
                 let mut pipe = pipe?;
                 let result = pipe.next().await?;
-                append.count(result.is_ok());
                 // A refusal or an error ends the stream.
                 let goes_on = matches!(result, Ok(Ok(_)));
                 // A replaced connection stays open for forwarded requests. Raft's next stream takes the new one.
@@ -255,7 +255,11 @@ impl NetStreamAppend<TypeConfig> for PeerClient {
                     && pipe.sent.load(Ordering::Acquire) == pipe.received;
                 Some((result, (goes_on && !moves).then_some(pipe)))
             });
-            Ok(results.boxed())
+            let counted = results.inspect(move |result| match result {
+                Ok(_) => answered.increment(1),
+                Err(_) => append.count(false),
+            });
+            Ok(counted.boxed())
         }
         .boxed()
     }
