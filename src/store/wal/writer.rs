@@ -9,6 +9,7 @@ use std::io;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use metrics::{Counter, Histogram};
 use tracing::error;
 
 use super::files::{Durability, Files, Need};
@@ -32,6 +33,8 @@ pub(super) struct Writer {
     committed: Option<LogId>,
     /// Segments that hold no entry any more.
     unneeded: Vec<Arc<Segment>>,
+    entries_total: Counter,
+    batch_entries: Histogram,
     #[cfg(test)]
     handled: u64,
 }
@@ -49,6 +52,8 @@ impl Writer {
             position,
             committed,
             unneeded: Vec::new(),
+            entries_total: metrics::counter!("aspen_log_entries_total"),
+            batch_entries: metrics::histogram!("aspen_log_batch_entries"),
             #[cfg(test)]
             handled: 0,
         }
@@ -132,7 +137,11 @@ impl Writer {
                 batch.iter().for_each(|queued| queued.change.put(write, &mut locations));
             })
         })?;
-        count(batch);
+        let entries: usize = batch.iter().map(|queued| queued.change.entries()).sum();
+        self.entries_total.increment(entries as u64);
+        if entries > 0 {
+            self.batch_entries.record(entries as f64);
+        }
         self.position = end;
         self.committed = committed;
         self.publish(batch, locations);
@@ -223,12 +232,4 @@ fn durability(#[cfg_attr(not(madsim), expect(unused_variables))] batch: &[Queued
         }
     }
     Durability::Synced
-}
-
-fn count(batch: &[Queued]) {
-    let entries = batch.iter().map(|queued| queued.change.entries()).sum::<usize>() as u64;
-    metrics::counter!("aspen_log_entries_total").increment(entries);
-    if entries > 0 {
-        metrics::histogram!("aspen_log_batch_entries").record(entries as f64);
-    }
 }

@@ -66,6 +66,8 @@ pub struct SyncMonitor {
     /// The moving average of the log's syncs; 0 if there was none.
     log_average_us: AtomicU64,
     log: Mutex<LogSyncs>,
+    /// For each file, the histogram of its syncs.
+    seconds: [metrics::Histogram; 2],
 }
 
 /// The number and the durations of the log's syncs since the node started.
@@ -119,6 +121,8 @@ impl Default for SyncMonitor {
             stalled_us: AtomicU64::new(0),
             log_average_us: AtomicU64::new(0),
             log: Mutex::default(),
+            seconds: SyncedFile::ALL
+                .map(|file| metrics::histogram!("aspen_storage_fsync_seconds", "file" => file.name())),
         }
     }
 }
@@ -148,7 +152,7 @@ impl SyncMonitor {
         let took = self.running(Instant::now()).saturating_sub(began);
         // If `note_progress` has restarted the clock of the enclosing write, only the time since that restart counts.
         let took = self.under_way_to(file, Instant::now()).map_or(took, |last| took.min(last));
-        metrics::histogram!("aspen_storage_fsync_seconds", "file" => file.name()).record(took);
+        self.seconds[file as usize].record(took);
         if file == SyncedFile::Log {
             let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
             let average_us =
