@@ -6,6 +6,7 @@
 //! failure that ended the writer.
 
 use std::io;
+use std::mem::take;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -104,8 +105,9 @@ impl Writer {
         for queued in batch.into_iter().rev() {
             queued.change.answer(Ok(()));
         }
-        let unneeded = std::mem::take(&mut self.unneeded);
-        watermarks.syncs().watch(SyncedFile::Log, || self.files.recycle(unneeded));
+        if !self.unneeded.is_empty() {
+            watermarks.syncs().watch(SyncedFile::Log, || self.files.recycle(take(&mut self.unneeded)));
+        }
         if self.files.is_next_late()
             && let Err(error) = watch(&mut || self.files.prepare(0, Need::Later))
         {

@@ -149,9 +149,10 @@ impl SyncMonitor {
     pub fn time<T>(&self, file: SyncedFile, sync: impl FnOnce() -> T) -> T {
         let began = self.running(Instant::now());
         let synced = self.watch(file, sync);
-        let took = self.running(Instant::now()).saturating_sub(began);
+        let ended = Instant::now();
+        let took = self.running(ended).saturating_sub(began);
         // If `note_progress` has restarted the clock of the enclosing write, only the time since that restart counts.
-        let took = self.under_way_to(file, Instant::now()).map_or(took, |last| took.min(last));
+        let took = self.under_way_to(file, ended).map_or(took, |last| took.min(last));
         self.seconds[file as usize].record(took);
         if file == SyncedFile::Log {
             let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
