@@ -264,7 +264,7 @@ impl Node {
         };
         tasks::list::start(&tasks, &member);
         if bootstrap::auto::bootstraps_by_itself(config, resources.ticket.is_some()) {
-            tasks.once("founder", &started.raft, bootstrap::auto::warn_once_there_are_others);
+            tasks.once("founder", &started, bootstrap::auto::warn_once_there_are_others);
             bootstrap_if_new(&started.raft, metadata, cluster).await?;
         }
         // Early clients wait in the listener's queue until here, so that none is refused by a node about to bootstrap.
