@@ -20,6 +20,7 @@ on_each_storage!(
 );
 in_memory!(
     appends_do_not_wake_a_request_that_waits_for_its_leader,
+    a_new_learner_wakes_a_task_that_waits_for_members,
     heartbeats_hold_votes_back_and_their_end_releases_them,
     a_follower_that_is_cut_off_keeps_its_term,
     without_pre_vote_the_same_follower_raises_its_term,
@@ -334,4 +335,24 @@ async fn appends_do_not_wake_a_request_that_waits_for_its_leader(storage: Storag
     assert!(!request.is_finished());
     router.transfer(1, 3).await;
     assert!(request.await.unwrap() < 10);
+}
+
+async fn a_new_learner_wakes_a_task_that_waits_for_members(storage: Storage) {
+    let mut router = three(storage).await;
+    router.add_node(4).await;
+    let consensus = router.consensus(2);
+    let raft = router.raft(2).clone();
+    let (began, has_begun) = tokio::sync::oneshot::channel();
+    let task = tokio::spawn(async move {
+        let mut joined = std::pin::pin!(consensus.await_roles(&raft, |roles| {
+            roles.membership_config.log_id().filter(|_| roles.membership_config.nodes().count() == 4)
+        }));
+        assert!(futures::poll!(&mut joined).is_pending());
+        began.send(()).unwrap();
+        joined.await
+    });
+    has_begun.await.unwrap();
+    let added_index = router.add_learner(1, 4).await;
+    let joined = tokio::time::timeout(crate::support::PATIENCE, task).await.expect("the task is woken");
+    assert_eq!(joined.unwrap().index, added_index);
 }
