@@ -15,7 +15,6 @@ use std::time::{Duration, Instant};
 
 use aspen_client::cluster_header::ClusterHeader;
 use aspen_model::{AuthError, KvError, NodeState};
-use aspen_store::runtime::lazy_timeout;
 use axum::Extension;
 use axum::extract::{MatchedPath, Request, State};
 use axum::http::request::Parts;
@@ -96,14 +95,13 @@ pub(crate) async fn enter<F: Future<Output = Response>>(
     let sent_id = RequestId::sent(request.headers());
     let is_grpc = is_grpc(request.headers());
     let (head, body) = request.into_parts();
-    let bound = shared.bounds.request_timeout;
     let is_of_etcd = route.is_some_and(is_etcd_route);
     let refuse = |error: ApiError| {
         let of_login = is_of_etcd.then(|| refused_login::response(&error, sender, is_grpc));
         of_login.flatten().unwrap_or_else(|| error.into_response_as(is_grpc))
     };
-    let admitted = lazy_timeout(bound, pin!(admit(shared, route, kind, &head, sender))).await;
-    let mut response = match admitted.unwrap_or_else(|| Err(timed_out(bound))) {
+    let admitted = admit(shared, route, kind, &head, sender).await;
+    let mut response = match admitted {
         Ok(()) => {
             // Anyone may call an open route or try a login, so neither authenticates the connection.
             if !is_open(route) && kind != Kind::LogsIn {
@@ -205,7 +203,7 @@ async fn answer<F: Future<Output = Response>>(
         Some(Ok(response)) if is_report => output::charge_report(shared, sender, response),
         Some(Ok(response)) => Ok(response),
         Some(Err(panic)) => Err(panicked(&*panic)),
-        None => Err(timed_out(bound)),
+        None => Err(ApiError::Timeout { waited_ms: u64::try_from(bound.as_millis()).unwrap_or(u64::MAX) }),
     }
 }
 
@@ -224,10 +222,6 @@ async fn take_operator_place(shared: &Shared, route: Option<&str>, sender: &Cred
     let place = shared.operator_places.clone().try_acquire_owned();
     let own = &sender.connection.operator_place;
     own.get().is_some() || place.is_ok_and(|place| own.set(place).is_ok())
-}
-
-fn timed_out(bound: Duration) -> ApiError {
-    ApiError::Timeout { waited_ms: u64::try_from(bound.as_millis()).unwrap_or(u64::MAX) }
 }
 
 fn is_open(route: Option<&str>) -> bool {

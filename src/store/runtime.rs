@@ -8,7 +8,6 @@ pub use crate::testing::runtime::SimulatedRuntime as Runtime;
 
 use std::io;
 use std::pin::Pin;
-use std::time::Duration;
 
 /// The longest encoded request that is decoded directly in an async task. One with tiny operations takes about two milliseconds.
 pub const DECODE_IN_TASK_MAX_BYTES: usize = 64 * 1024;
@@ -16,14 +15,6 @@ pub const DECODE_IN_TASK_MAX_BYTES: usize = 64 * 1024;
 /// Makes a future in its box. `Box::pin` makes it on the stack, and then copies kilobytes that are not in use yet.
 pub fn boxed_in_place<F: Future>(make: impl FnOnce() -> F) -> Pin<Box<F>> {
     Box::into_pin(Box::write(Box::new_uninit(), make()))
-}
-
-/// Awaits `work`, or returns `None` after `timeout`. The timer is created only if the first poll does not finish the work.
-pub async fn lazy_timeout<F: Future>(timeout: Duration, mut work: Pin<&mut F>) -> Option<F::Output> {
-    match futures::poll!(&mut work) {
-        std::task::Poll::Ready(output) => Some(output),
-        std::task::Poll::Pending => tokio::time::timeout(timeout, work).await.ok(),
-    }
 }
 
 /// Runs work that may block on a thread where it holds up no task.
