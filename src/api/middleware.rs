@@ -66,7 +66,9 @@ pub(crate) async fn layer(
     // The route labels the metrics. With the path as sent, unauthenticated clients could create any number of labels.
     let route = request.extensions().get::<MatchedPath>().cloned();
     let route = route.as_ref().map(MatchedPath::as_str);
-    let guarded = route.filter(|_| !is_open(route));
+    let is_open = route.is_some_and(|route| OPEN_PATHS.contains(&route));
+    let kind = if is_open { Kind::Probes } else { Kind::Usual };
+    let guarded = route.filter(|_| !is_open);
     let policy = guarded.map_or(Policy::ADMISSION, |route| Policy::of_route(request.method(), route));
     let shared = &*shared;
     let sender = &sender;
@@ -76,7 +78,7 @@ pub(crate) async fn layer(
         }
         shared.run_authorized(policy, sender, |_| next.run(request)).boxed().await.into_response()
     };
-    enter(shared, route, Kind::Usual, sender, request, handler).await
+    enter(shared, route, kind, sender, request, handler).await
 }
 
 /// Admits a request, runs its handler, and logs and counts the answer.
@@ -89,13 +91,13 @@ pub(crate) async fn enter<F: Future<Output = Response>>(
     handler: impl FnOnce(Request) -> F,
 ) -> Response {
     let start = Instant::now();
+    let is_of_etcd = route.is_some_and(is_etcd_route);
     let should_be_fast =
-        kind != Kind::Waits && route.is_some_and(|route| is_etcd_route(route) || FAST_PATHS.contains(&route));
+        kind != Kind::Waits && route.is_some_and(|route| is_of_etcd || FAST_PATHS.contains(&route));
     let mut pending = sender.trace.begin(route, should_be_fast, start);
     let sent_id = RequestId::sent(request.headers());
     let is_grpc = is_grpc(request.headers());
     let (head, body) = request.into_parts();
-    let is_of_etcd = route.is_some_and(is_etcd_route);
     let refuse = |error: ApiError| {
         let of_login = is_of_etcd.then(|| refused_login::response(&error, sender, is_grpc));
         of_login.flatten().unwrap_or_else(|| error.into_response_as(is_grpc))
@@ -104,14 +106,14 @@ pub(crate) async fn enter<F: Future<Output = Response>>(
     let mut response = match admitted {
         Ok(()) => {
             // Anyone may call an open route or try a login, so neither authenticates the connection.
-            if !is_open(route) && kind != Kind::LogsIn {
+            if !matches!(kind, Kind::Probes | Kind::LogsIn) {
                 sender.connection.note_authenticated();
             }
             let answered =
                 answer(shared, route, kind, sender, Request::from_parts(head, body), handler).await;
             let mut response = answered.unwrap_or_else(refuse);
             // Probes reveal nothing to unauthenticated clients, and etcd's messages name the cluster by themselves.
-            if !is_open(route)
+            if kind != Kind::Probes
                 && !is_grpc
                 && let Some(cluster_id) = shared.own_cluster.header(&*shared.api.cluster)
             {
@@ -171,25 +173,24 @@ async fn answer<F: Future<Output = Response>>(
     request: Request,
     handler: impl FnOnce(Request) -> F,
 ) -> Result<Response, ApiError> {
-    let needs_slot = !is_open(route) && route.is_some_and(|route| !MONITORING_PATHS.contains(&route));
+    let is_open = kind == Kind::Probes;
     // If the node requires a token, `admit` has checked the sender by now.
     let has_shown_token = shared.api.access.needs_token();
-    if needs_slot
-        && sender.connection.is_for_probe
+    if sender.connection.is_for_probe
+        && !is_open
+        && route.is_some_and(|route| !MONITORING_PATHS.contains(&route))
         && !take_operator_place(shared, route, sender).boxed().await
         && !has_shown_token
     {
         return Err(ApiError::ConnectionsFull { max_count: shared.connections_max_count() });
     }
-    if !is_open(route)
-        && let Err(refused) = shared.own_cluster.check(&*shared.api.cluster, request.headers())
-    {
+    if !is_open && let Err(refused) = shared.own_cluster.check(&*shared.api.cluster, request.headers()) {
         body::drain_refused(request).await;
         return Err(refused);
     }
     // The timeout also covers the arrival of the body.
     let bound = shared.bounds.request_timeout;
-    let is_report = request.method() == Method::GET && !is_open(route);
+    let is_report = request.method() == Method::GET && !is_open;
     let run = pin!(AssertUnwindSafe(handler(request)).catch_unwind());
     let ended = if kind == Kind::Waits {
         tokio::select! {
@@ -224,10 +225,6 @@ async fn take_operator_place(shared: &Shared, route: Option<&str>, sender: &Cred
     own.get().is_some() || place.is_ok_and(|place| own.set(place).is_ok())
 }
 
-fn is_open(route: Option<&str>) -> bool {
-    route.is_some_and(|route| OPEN_PATHS.contains(&route) || route.starts_with("/grpc.health.v1.Health/"))
-}
-
 /// Refuses senders that this node does not admit. The route's [`Policy`] decides what the others may do.
 async fn admit(
     shared: &Shared,
@@ -236,7 +233,7 @@ async fn admit(
     head: &Parts,
     credentials: &Credentials,
 ) -> Result<(), ApiError> {
-    if is_open(route) {
+    if kind == Kind::Probes {
         return Ok(());
     }
     let access = &shared.api.access;
@@ -330,6 +327,6 @@ pub(crate) enum Kind {
     Waits,
     /// The method gives a user the token that other methods require, so anyone may call it.
     LogsIn,
-    /// The method reveals only whether the node is ready, so anyone may call it.
+    /// The method reveals only whether the node is ready, or the route is one of `OPEN_PATHS`. So anyone may call it.
     Probes,
 }
