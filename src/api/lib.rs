@@ -318,10 +318,10 @@ impl Api {
         match self.shared.methods.find(request.uri().path()) {
             Some((path, route)) if request.method() == Method::POST => {
                 let serve = |request| route.serve(Etcd(self.shared.clone()), &sender, request);
-                let call = route.metrics.begin();
-                call.end_with(
-                    middleware::enter(&self.shared, Some(path), route.kind(), &sender, request, serve).await,
-                )
+                let call = route.metrics.begin(sender.trace.began);
+                let (response, elapsed) =
+                    middleware::enter(&self.shared, Some(path), route.kind(), &sender, request, serve).await;
+                call.end_with(response, elapsed)
             }
             Some((path, _)) => {
                 let refused =

@@ -11,7 +11,7 @@ use std::any::Any;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use aspen_client::cluster_header::ClusterHeader;
 use aspen_model::{AuthError, KvError, NodeState};
@@ -78,10 +78,10 @@ pub(crate) async fn layer(
         }
         shared.run_authorized(policy, sender, |_| next.run(request)).boxed().await.into_response()
     };
-    enter(shared, route, kind, sender, request, handler).await
+    enter(shared, route, kind, sender, request, handler).await.0
 }
 
-/// Admits a request, runs its handler, and logs and counts the answer.
+/// Admits a request, runs its handler, and logs and counts the answer. Returns the answer, and the time that it took.
 pub(crate) async fn enter<F: Future<Output = Response>>(
     shared: &Shared,
     route: Option<&str>,
@@ -89,12 +89,11 @@ pub(crate) async fn enter<F: Future<Output = Response>>(
     sender: &Credentials,
     request: Request,
     handler: impl FnOnce(Request) -> F,
-) -> Response {
-    let start = Instant::now();
+) -> (Response, Duration) {
     let is_of_etcd = route.is_some_and(is_etcd_route);
     let should_be_fast =
         kind != Kind::Waits && route.is_some_and(|route| is_of_etcd || FAST_PATHS.contains(&route));
-    let mut pending = sender.trace.begin(route, should_be_fast, start);
+    let mut pending = sender.trace.begin(route, should_be_fast);
     let sent_id = RequestId::sent(request.headers());
     let is_grpc = is_grpc(request.headers());
     let (head, body) = request.into_parts();
@@ -127,13 +126,13 @@ pub(crate) async fn enter<F: Future<Output = Response>>(
         Err(refused) => refuse(refused),
     };
     let status = crate::refusal::counted_status(&response).as_u16();
-    let elapsed = start.elapsed();
+    let elapsed = sender.trace.began.elapsed();
     pending.note_response(status, elapsed, &mut response);
     if let (Some(route), Channel::Tunnel { .. }) = (route, &sender.connection.channel) {
         shared.tunnel_metrics.count(route, status);
     }
     note(shared, route, sent_id, status, elapsed, &mut response);
-    response
+    (response, elapsed)
 }
 
 /// Logs and counts an answer.

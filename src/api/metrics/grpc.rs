@@ -9,13 +9,14 @@
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
-use std::time::Instant;
+use std::time::Duration;
 
 use axum::body::{Body, Bytes, HttpBody};
 use axum::http::HeaderMap;
 use axum::response::Response;
 use hyper::body::{Frame, SizeHint};
 use metrics::{Counter, Histogram, Label, counter, histogram};
+use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use crate::refusal::{GatewayCode, grpc_code};
@@ -93,10 +94,10 @@ impl MethodMetrics {
         Arc::new(metrics)
     }
 
-    /// Counts a call as started.
-    pub(crate) fn begin(self: &Arc<Self>) -> CountedCall {
+    /// Counts a call that has arrived at `began` as started.
+    pub(crate) fn begin(self: &Arc<Self>, began: Instant) -> CountedCall {
         self.started().increment(1);
-        let began = (self.timing != Timing::Untimed).then(Instant::now);
+        let began = (self.timing != Timing::Untimed).then_some(began);
         CountedCall { method: self.clone(), began, code: None, gateway_code: None }
     }
 
@@ -127,27 +128,25 @@ pub(crate) struct CountedCall {
 }
 
 impl CountedCall {
-    /// Attaches the call to the response's body, so that it counts as handled only once that body is sent or dropped.
-    pub(crate) fn end_with(mut self, mut response: Response) -> Response {
+    /// Attaches the call to the response's body, so that it counts as handled only once that body is sent or dropped. `elapsed` is
+    /// the time until the response began.
+    pub(crate) fn end_with(mut self, mut response: Response, elapsed: Duration) -> Response {
         if self.method.timing == Timing::UntilResponse {
-            self.record_duration();
+            self.began = None;
+            self.method.seconds().record(elapsed);
         }
         let status = response.status();
         self.code = code_in(response.headers()).or_else(|| (!status.is_success()).then(|| grpc_code(status)));
         self.gateway_code = response.extensions_mut().remove();
         response.map(|body| Body::new(CountedBody { body, call: self }))
     }
-
-    fn record_duration(&mut self) {
-        if let Some(began) = self.began.take() {
-            self.method.seconds().record(began.elapsed());
-        }
-    }
 }
 
 impl Drop for CountedCall {
     fn drop(&mut self) {
-        self.record_duration();
+        if let Some(began) = self.began {
+            self.method.seconds().record(began.elapsed());
+        }
         let code = self.gateway_code.as_ref().and_then(GatewayCode::get).or(self.code);
         self.method.handled(code.unwrap_or(Code::Cancelled)).increment(1);
     }
@@ -215,9 +214,9 @@ mod tests {
     fn page_after(name: &str, response: Option<Response>) -> String {
         let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
         metrics::with_local_recorder(&recorder, || {
-            let call = MethodMetrics::register(name).begin();
+            let call = MethodMetrics::register(name).begin(Instant::now());
             if let Some(response) = response {
-                call.end_with(response).into_body().collect().now_or_never();
+                call.end_with(response, Duration::ZERO).into_body().collect().now_or_never();
             }
         });
         recorder.handle().render()

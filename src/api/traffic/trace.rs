@@ -4,7 +4,7 @@
 
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use aspen_model::json::{KeyName, LoadForm};
 use aspen_model::request::Op;
@@ -14,6 +14,7 @@ use axum::body::{Body, HttpBody};
 use axum::response::Response;
 use bytes::Bytes;
 use http_body_util::BodyExt;
+use tokio::time::Instant;
 
 use super::log::Line;
 use super::origin::Origin;
@@ -28,6 +29,8 @@ const SLOW_MS: u64 = 500;
 pub(crate) struct Trace {
     traffic: Arc<Traffic>,
     facts: Mutex<Facts>,
+    /// When the request arrived. Its deadline and its durations count from this one reading of the clock.
+    pub(crate) began: Instant,
     /// The request's deadline. It is kept here so that it needs no `Arc` of its own.
     pub(crate) deadline: Deadline,
 }
@@ -50,7 +53,6 @@ pub(crate) struct Pending<'a> {
     trace: &'a Arc<Trace>,
     route: Option<&'a str>,
     should_be_fast: bool,
-    began: Instant,
     /// The status, and the time that the request took.
     outcome: Option<(u16, Duration)>,
 }
@@ -77,16 +79,17 @@ impl Trace {
             is_denied: false,
             is_stream: false,
         };
-        Arc::new(Self { traffic: traffic.clone(), facts: Mutex::new(facts), deadline: Deadline::default() })
+        let began = Instant::now();
+        let deadline = Deadline::default();
+        Arc::new(Self { traffic: traffic.clone(), facts: Mutex::new(facts), began, deadline })
     }
 
     pub(crate) fn begin<'a>(
         self: &'a Arc<Self>,
         route: Option<&'a str>,
         should_be_fast: bool,
-        began: Instant,
     ) -> Pending<'a> {
-        Pending { trace: self, route, should_be_fast, began, outcome: None }
+        Pending { trace: self, route, should_be_fast, outcome: None }
     }
 
     #[inline(never)]
@@ -221,7 +224,7 @@ impl Drop for Pending<'_> {
     #[inline(never)]
     fn drop(&mut self) {
         let (status, elapsed) = self.outcome.unzip();
-        let elapsed = elapsed.unwrap_or_else(|| self.began.elapsed());
+        let elapsed = elapsed.unwrap_or_else(|| self.trace.began.elapsed());
         let (facts, mut load) = (self.trace.facts(), LoadForm::default());
         load.requests = 1;
         load.errors = status.is_none_or(|status| status >= 400).into();
