@@ -7,42 +7,40 @@ use std::sync::{Mutex, MutexGuard};
 use std::task::Poll;
 use std::time::Duration;
 
+use tokio::task::coop;
 use tokio::time::Instant;
 
-/// Records when a request last waited in a queue. A request waits in one queue at a time.
-#[derive(Debug, Default)]
-pub(crate) struct Deadline(Mutex<Queued>);
-
-#[derive(Clone, Copy, Debug, Default)]
-enum Queued {
-    #[default]
-    Never,
-    Now,
-    Until(Instant),
-}
+/// Records the moment from which a request's timeout counts, or `None` while it waits in a queue. It waits in one queue at a time.
+#[derive(Debug)]
+pub(crate) struct Deadline(Mutex<Option<Instant>>);
 
 /// Restarts the timeout when it is dropped.
 struct Suspension<'a>(&'a Deadline);
 
 impl Deadline {
-    /// Runs `work`, and returns `None` if it times out. The timeout is suspended in a queue, and starts from zero after each such wait.
-    pub(crate) async fn limit<F: Future>(
-        &self,
-        timeout: Duration,
-        mut work: Pin<&mut F>,
-    ) -> Option<F::Output> {
-        let mut left = timeout;
-        while !left.is_zero() {
-            if let Ok(output) = tokio::time::timeout(left, work.as_mut()).await {
-                return Some(output);
-            }
-            left = match *self.lock() {
-                Queued::Never => Duration::ZERO,
-                Queued::Now => timeout,
-                Queued::Until(served_at) => timeout.saturating_sub(served_at.elapsed()),
-            };
+    pub(crate) fn since(began: Instant) -> Self {
+        Self(Mutex::new(Some(began)))
+    }
+
+    /// Runs `work`, and returns `None` if the request times out. Work that is done at its first poll needs no timer.
+    pub(crate) async fn limit<F: Future>(&self, timeout: Duration, work: Pin<&mut F>) -> Option<F::Output> {
+        tokio::select! {
+            biased;
+            output = work => Some(output),
+            // The timer must also expire if the work uses up Tokio's cooperative budget at each poll.
+            () = coop::unconstrained(self.expiry(timeout)) => None,
         }
-        None
+    }
+
+    /// Returns once the request has timed out. The timeout is suspended in a queue, and starts from zero after each such wait.
+    async fn expiry(&self, timeout: Duration) {
+        loop {
+            let began = *self.lock();
+            tokio::time::sleep_until(began.unwrap_or_else(Instant::now) + timeout).await;
+            if began.is_some() && *self.lock() == began {
+                return;
+            }
+        }
     }
 
     /// Awaits `wait` with the request's timeout suspended, so `wait` must have a timeout of its own.
@@ -50,16 +48,16 @@ impl Deadline {
         if let Poll::Ready(output) = futures::poll!(&mut wait) {
             return output;
         }
-        *self.lock() = Queued::Now;
+        *self.lock() = None;
         let _suspension = Suspension(self);
         wait.await
     }
 
     pub(crate) fn restart(&self) {
-        *self.lock() = Queued::Until(Instant::now());
+        *self.lock() = Some(Instant::now());
     }
 
-    fn lock(&self) -> MutexGuard<'_, Queued> {
+    fn lock(&self) -> MutexGuard<'_, Option<Instant>> {
         self.0.lock().expect("no code panics while it holds this lock")
     }
 }
@@ -67,5 +65,40 @@ impl Deadline {
 impl Drop for Suspension<'_> {
     fn drop(&mut self) {
         self.0.restart();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+    use std::pin::pin;
+
+    use tokio::time::sleep;
+
+    use super::*;
+
+    const TIMEOUT: Duration = Duration::from_secs(10);
+
+    #[tokio::test(start_paused = true)]
+    async fn the_timeout_counts_from_the_arrival_of_the_request() {
+        let began = Instant::now();
+        let deadline = Deadline::since(began);
+        sleep(TIMEOUT / 2).await;
+        assert_eq!(deadline.limit(TIMEOUT, pin!(pending::<()>())).await, None);
+        assert_eq!(began.elapsed().as_secs(), 10);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_timeout_starts_from_zero_after_a_wait_in_a_queue() {
+        for queued_s in [3, 25] {
+            let began = Instant::now();
+            let deadline = Deadline::since(began);
+            let work = pin!(async {
+                deadline.suspend_for(Box::pin(sleep(Duration::from_secs(queued_s)))).await;
+                pending::<()>().await;
+            });
+            assert_eq!(deadline.limit(TIMEOUT, work).await, None);
+            assert_eq!(began.elapsed().as_secs(), queued_s + 10);
+        }
     }
 }

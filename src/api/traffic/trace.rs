@@ -80,7 +80,7 @@ impl Trace {
             is_stream: false,
         };
         let began = Instant::now();
-        let deadline = Deadline::default();
+        let deadline = Deadline::since(began);
         Arc::new(Self { traffic: traffic.clone(), facts: Mutex::new(facts), began, deadline })
     }
 
