@@ -84,9 +84,9 @@ impl Etcd {
     /// Identifies the sender of a request. If the client requires a leader, this first waits for one: a node that was
     /// just started finds its leader in a moment, and some clients do not retry after a refusal.
     async fn caller_with_leader(&self, credentials: &Credentials) -> Result<Caller, Refusal> {
-        let until = Instant::now() + Duration::from_millis(LEADER_WAIT_MS);
+        let mut began = None;
         while credentials.needs_leader && !self.service()?.replica.has_leader() {
-            if Instant::now() >= until {
+            if began.get_or_insert_with(Instant::now).elapsed() >= Duration::from_millis(LEADER_WAIT_MS) {
                 let reason = "this node has no contact with a leader".to_owned();
                 return Err(KvError::NoQuorum { waited_ms: LEADER_WAIT_MS, reason }.into());
             }
