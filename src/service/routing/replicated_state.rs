@@ -171,12 +171,15 @@ impl ReplicatedState {
     /// Asks the leader for the log index that a linearizable read must wait for. It covers all that was committed when the call began.
     pub(crate) async fn confirmed_index(&self, until: Instant) -> Result<u64, KvError> {
         let applied = self.replica.reader.applied_index();
-        let confirmed = tokio::time::timeout(left(until), self.read_index.ask(())).await;
-        let confirmed = confirmed.unwrap_or_else(|_| {
-            let waited_ms = limits::REQUEST_TIMEOUT_MS;
-            let reason = "no quorum confirmed a leader".to_owned();
-            Err(self.replica.with_own_cause(KvError::NoQuorum { waited_ms, reason }))
-        });
+        let confirmed = tokio::select! {
+            biased;
+            confirmed = self.read_index.ask(()) => confirmed,
+            () = tokio::time::sleep_until(until) => {
+                let waited_ms = limits::REQUEST_TIMEOUT_MS;
+                let reason = "no quorum confirmed a leader".to_owned();
+                Err(self.replica.with_own_cause(KvError::NoQuorum { waited_ms, reason }))
+            }
+        };
         confirmed.map_err(|error| self.replica.read_error(error, applied))
     }
 
