@@ -6,7 +6,6 @@ pub mod own_findings;
 pub mod reports;
 
 use std::collections::BTreeMap;
-use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -308,21 +307,24 @@ impl Replica {
         until: tokio::time::Instant,
         work: impl Future<Output = T>,
     ) -> Result<T, KvError> {
-        let mut work = pin!(work);
-        loop {
-            let now = tokio::time::Instant::now();
-            let wait =
-                until.saturating_duration_since(now).min(Duration::from_millis(DISK_WATCH_INTERVAL_MS));
-            if let Ok(done) = tokio::time::timeout(wait, &mut work).await {
-                return Ok(done);
+        let timed_out = async {
+            loop {
+                let wakes_at =
+                    until.min(tokio::time::Instant::now() + Duration::from_millis(DISK_WATCH_INTERVAL_MS));
+                tokio::time::sleep_until(wakes_at).await;
+                if let Some(time) = self.disk.hanging(std::time::Instant::now()) {
+                    return KvError::DiskStalled { node_id: self.node_id(), waited_ms: millis(time) };
+                }
+                if wakes_at == until {
+                    let waited_ms = limits::REQUEST_TIMEOUT_MS;
+                    return KvError::ReadTimedOut { node_id: self.node_id(), waited_ms };
+                }
             }
-            if let Some(time) = self.disk.hanging(std::time::Instant::now()) {
-                return Err(KvError::DiskStalled { node_id: self.node_id(), waited_ms: millis(time) });
-            }
-            if now + wait >= until {
-                let waited_ms = limits::REQUEST_TIMEOUT_MS;
-                return Err(KvError::ReadTimedOut { node_id: self.node_id(), waited_ms });
-            }
+        };
+        tokio::select! {
+            biased;
+            done = work => Ok(done),
+            error = timed_out => Err(error),
         }
     }
 
