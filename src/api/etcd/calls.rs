@@ -5,12 +5,13 @@
 //! - No task thread handles a message with more than [`IN_TASK_MAX_FIELDS`] fields.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use aspen_model::{KvError, ReplyShare};
 use bytes::Bytes;
 
-use super::method::{Answered, Handler, Method, run_unary};
-use super::{Credentials, Etcd};
+use super::method::{Answered, Handler, Method, run};
+use super::{Credentials, Etcd, LEADER_POLL_INTERVAL_MS, LEADER_WAIT_MS};
 use crate::admission::elements::{self, IN_TASK_MAX_FIELDS};
 use crate::refusal::Refusal;
 
@@ -40,6 +41,8 @@ pub(super) async fn call(
         .await?
 }
 
+/// Runs a unary method whose elements are counted, and retries for a moment while the cluster is not bootstrapped. etcd answers only
+/// once it has a cluster, so scripts send their first request right after they start it.
 async fn call_counted(
     etcd: &Etcd,
     method: &Method,
@@ -49,7 +52,15 @@ async fn call_counted(
 ) -> Result<Answered, Refusal> {
     let Handler::Unary(call) = &method.handler else { panic!("a stream was called with one request") };
     let reserved = elements::reserve(etcd, sender, elements).await?;
-    let mut answered = run_unary(etcd, sender, message, call).await?;
+    let mut waited_ms = 0;
+    let mut answered = loop {
+        match run(etcd, sender, message.clone(), call).await {
+            Err(Refusal::Kv(KvError::NotInitialized)) if waited_ms < LEADER_WAIT_MS => {}
+            answer => break answer.inspect_err(|refusal| sender.trace.note_refusal(refusal))?,
+        }
+        tokio::time::sleep(Duration::from_millis(LEADER_POLL_INTERVAL_MS)).await;
+        waited_ms += LEADER_POLL_INTERVAL_MS;
+    };
     if let Some(reserved) = reserved {
         let share = match &mut answered {
             Answered::Whole(_, share) => share,

@@ -3,9 +3,7 @@
 //! A method is written for typed messages and kept as a function of encoded ones. gRPC and the JSON gateway are therefore
 //! compiled once, and not once for each method.
 
-use std::time::Duration;
-
-use aspen_model::{KvError, ReplyShare, response_op};
+use aspen_model::{ReplyShare, response_op};
 use aspen_service::read::answer::Answer;
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -13,7 +11,7 @@ use futures::{FutureExt, StreamExt, TryStreamExt};
 
 use super::framing::{Framed, Messages};
 use super::outgoing::Outgoing;
-use super::{Caller, Credentials, Etcd, LEADER_POLL_INTERVAL_MS, LEADER_WAIT_MS};
+use super::{Caller, Credentials, Etcd};
 use crate::admission::elements::Shape;
 use crate::admission::open::{Priority, STREAM_BYTES};
 use crate::middleware::Kind;
@@ -115,25 +113,6 @@ where
             answer => return answer,
         }
         etcd.refresh_auth().boxed().await?;
-    }
-}
-
-/// Runs a unary call, and retries for a moment while the cluster is not bootstrapped. etcd answers only once it has a
-/// cluster, so scripts send their first request right after they start it.
-pub(super) async fn run_unary(
-    etcd: &Etcd,
-    sender: &Credentials,
-    message: Bytes,
-    call: &Unary,
-) -> Result<Answered, Refusal> {
-    let mut waited_ms = 0;
-    loop {
-        match run(etcd, sender, message.clone(), call).await {
-            Err(Refusal::Kv(KvError::NotInitialized)) if waited_ms < LEADER_WAIT_MS => {}
-            answer => return answer.inspect_err(|refusal| sender.trace.note_refusal(refusal)),
-        }
-        tokio::time::sleep(Duration::from_millis(LEADER_POLL_INTERVAL_MS)).await;
-        waited_ms += LEADER_POLL_INTERVAL_MS;
     }
 }
 
