@@ -76,9 +76,9 @@ impl Route {
     }
 }
 
-/// All routes, by their paths.
+/// All routes, by their paths. Clients cannot add to the table, so its hash need not resist collisions as SipHash does.
 #[derive(Default)]
-pub(crate) struct Methods(HashMap<String, Route>);
+pub(crate) struct Methods(HashMap<String, Route, foldhash::fast::RandomState>);
 
 impl Methods {
     pub(crate) fn find(&self, path: &str) -> Option<(&str, &Route)> {
