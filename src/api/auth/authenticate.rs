@@ -24,7 +24,7 @@ const PROXY_HEADERS: [&str; 4] = ["forwarded", "x-forwarded-for", "x-real-ip", "
 /// What a request's headers and connection say about its sender, and about how it wants to be served.
 #[derive(Clone)]
 pub(crate) struct Credentials {
-    token: Option<Vec<u8>>,
+    token: Option<Arc<[u8]>>,
     /// When the token arrived. The expiry of a user's token is checked against this time, because streams and waiting locks identify
     /// their sender again after each change of users, and outlive the token.
     arrived_at_ms: u64,
@@ -95,7 +95,7 @@ impl Credentials {
 ///
 /// Many monitors can send only the last. Other routes do not take it, because a browser that has once sent it would add it to
 /// the requests of any web page.
-fn token_in(header: &[u8], path: &str) -> Vec<u8> {
+fn token_in(header: &[u8], path: &str) -> Arc<[u8]> {
     let after = |scheme: &str| {
         let (start, rest) = header.split_at_checked(scheme.len())?;
         start.eq_ignore_ascii_case(scheme.as_bytes()).then(|| rest.trim_ascii())
@@ -103,9 +103,9 @@ fn token_in(header: &[u8], path: &str) -> Vec<u8> {
     let password = || {
         let encoded = after("Basic ").filter(|_| MONITORING_PATHS.contains(&path))?;
         let login = BASE64.decode(encoded).ok()?;
-        Some(login.splitn(2, |byte| *byte == b':').nth(1)?.to_vec())
+        login.splitn(2, |byte| *byte == b':').nth(1).map(Arc::<[u8]>::from)
     };
-    password().unwrap_or_else(|| after("Bearer ").unwrap_or(header).to_vec())
+    password().unwrap_or_else(|| Arc::from(after("Bearer ").unwrap_or(header)))
 }
 
 /// The sender of a request.
