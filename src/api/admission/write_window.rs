@@ -128,11 +128,14 @@ where
         }
     };
     let owner = shared.clone();
-    let rest = Box::pin(async move {
+    let rest = async move {
         let _permit = permit;
         owner.writes.of(bytes).measure(bytes, || write(request)).await
-    });
-    InFlight { shared, service, rest: Some(rest) }.finish().await
+    };
+    let mut in_flight = InFlight { shared, service, rest: None };
+    let written = in_flight.rest.insert(rest.boxed()).await;
+    in_flight.rest = None;
+    written
 }
 
 /// Returns once this node has had no leader for as long as a write in flight would wait for one.
@@ -150,14 +153,6 @@ struct InFlight<'a, T: 'static> {
     shared: &'a Shared,
     service: &'a Services,
     rest: Option<BoxFuture<'static, T>>,
-}
-
-impl<T> InFlight<'_, T> {
-    async fn finish(mut self) -> T {
-        let written = self.rest.as_mut().expect("a write is finished once").await;
-        self.rest = None;
-        written
-    }
 }
 
 impl<T> Drop for InFlight<'_, T> {
