@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use aspen_model::limits;
+use aspen_raft::forward::SMALL_WRITE_MAX_BYTES;
 use tokio::time::Instant;
 
 /// The initial and smallest window. It holds thousands of typical writes, and takes 0.4 s at 10 Mbit/s.
@@ -14,8 +15,11 @@ pub(super) const WRITE_WINDOW_MIN_BYTES: usize = 512 * 1024;
 /// The largest window, which fills 1 Gbit/s at a latency of a quarter of a second.
 const WRITE_WINDOW_MAX_BYTES: usize = 32 * 1024 * 1024;
 
-/// Writes may take at least this much longer than the base latency. With less, batches on a LAN would be too small to share a sync.
-const QUEUE_DELAY_MIN: Duration = Duration::from_millis(20);
+/// Small writes may take at least this much longer than the base latency. With less, batches on a LAN would be too small to share a sync.
+const SMALL_DELAY_MIN: Duration = Duration::from_millis(20);
+
+/// The same allowance for large writes. Each takes milliseconds of CPU time, so 20 ms would leave only about three of them for a batch.
+const LARGE_DELAY_MIN: Duration = Duration::from_millis(60);
 
 /// The upper limit of the allowed queueing delay. On a slow link, latency is mostly transfer time, which more writes cannot overlap.
 const QUEUE_DELAY_MAX: Duration = Duration::from_millis(250);
@@ -60,7 +64,8 @@ impl Sizing {
         if had_no_queue || took < self.base_latency {
             self.base_latency = took;
         }
-        let queue_delay = self.base_latency.clamp(QUEUE_DELAY_MIN, QUEUE_DELAY_MAX);
+        let delay_min = if bytes <= SMALL_WRITE_MAX_BYTES { SMALL_DELAY_MIN } else { LARGE_DELAY_MIN };
+        let queue_delay = self.base_latency.clamp(delay_min, QUEUE_DELAY_MAX);
         let target = TARGET_MAX.min(self.base_latency + queue_delay);
         if in_flight_bytes * 2 >= self.window_bytes {
             self.used_at = began + took;
@@ -103,9 +108,24 @@ mod tests {
     }
 
     #[test]
+    fn a_queue_of_40_ms_shrinks_the_window_of_small_writes_and_grows_that_of_large_ones() {
+        const FULL_BYTES: usize = 2 * WRITE_WINDOW_MIN_BYTES;
+        let window_after = |bytes| {
+            let began = Instant::now();
+            let base_latency = Duration::from_millis(5);
+            let mut sizing = Sizing { window_bytes: FULL_BYTES, base_latency, used_at: began };
+            let took = base_latency + Duration::from_millis(40);
+            sizing.note(Sample { bytes, in_flight_bytes: FULL_BYTES, began, took });
+            sizing.window_bytes
+        };
+        assert!(window_after(SMALL_WRITE_MAX_BYTES) < FULL_BYTES);
+        assert!(window_after(SMALL_WRITE_MAX_BYTES + 1) > FULL_BYTES);
+    }
+
+    #[test]
     fn window_fills_each_link_with_a_short_queue_and_expires_when_unused() {
         let mut sizing = Sizing::new(Instant::now());
-        for (transfer_ms, round_trip_ms, latency_max_ms) in [(2, 1, 40), (160, 1, 700), (2, 100, 300)] {
+        for (transfer_ms, round_trip_ms, latency_max_ms) in [(2, 1, 80), (160, 1, 700), (2, 100, 300)] {
             let (busy, latency) = saturate(&mut sizing, transfer_ms, round_trip_ms);
             assert!(busy > 0.9 && latency.as_millis() < latency_max_ms, "{transfer_ms}: {busy}, {latency:?}");
         }
