@@ -229,9 +229,8 @@ impl WriteBuffer {
     }
 
     fn encode<T: Serialize>(&mut self, content: &T) {
-        let bytes = std::mem::take(&mut self.bytes);
-        self.bytes =
-            postcard::to_extend(content, bytes).expect("values that are stored always encode into memory");
+        // `to_extend` would pass a large value through an iterator of single bytes.
+        postcard::to_io(content, &mut self.bytes).expect("values that are stored always encode into memory");
     }
 
     fn frame(&mut self, record: Range<usize>, kind: RecordKind, seed: u32) {
