@@ -14,6 +14,7 @@ use super::follower::{Arrived, Follower, Request, STALL};
 use super::support::{Caller, PATIENCE, TestNode};
 use crate::peer::raft::append_stream::open_append_stream;
 use crate::peer::raft::network::{Network, PeerClient};
+use crate::wire::frame::send_message;
 use crate::wire::messages::Append;
 use crate::wire::raft::{AppendRefusal, AppendRequest};
 
@@ -62,9 +63,9 @@ async fn a_delayed_heartbeat_makes_no_follower_fresher_than_its_previous_answer(
     let node = TestNode::start(1).await;
     let leader = Caller::known_to(&node).await;
     let connection = leader.enter(&node).await;
-    let (requests, mut answers) = open_append_stream(&connection, PATIENCE).await.unwrap();
+    let (mut requests, mut answers) = open_append_stream(&connection, PATIENCE).await.unwrap();
     let mut fresh_after_beat = async || {
-        requests.send(with_view(heartbeat(2))).await.unwrap();
+        send_message(&mut requests, with_view(heartbeat(2))).await.unwrap();
         assert_eq!(answers.recv().await.unwrap(), Some(Ok(None)));
         node.consensus.fresh_at(Some(7))
     };

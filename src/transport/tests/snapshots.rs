@@ -19,6 +19,7 @@ use super::support::{Caller, Identity, PATIENCE, TestNode, nodes, say};
 use crate::peer::connection::call::{Callee, call};
 use crate::peer::raft::append_stream::open_append_stream;
 use crate::peer::raft::snapshot::send;
+use crate::wire::frame::send_message;
 use crate::wire::messages::{
     ALPN_SNAPSHOT, Append, InstallSnapshot, OfferAnswer, OfferGrowing, OfferSnapshot, SnapshotRpcMessage,
     SnapshotRpcProtocol,
@@ -73,14 +74,14 @@ async fn follower_answers_heartbeats_while_it_installs_a_snapshot() {
     let caller = Caller::known_to(&node).await;
     let control = caller.enter(&node).await;
     let beat = async || {
-        let (requests, mut answers) = open_append_stream(&control, PATIENCE).await.unwrap();
+        let (mut requests, mut answers) = open_append_stream(&control, PATIENCE).await.unwrap();
         let request = AppendEntriesRequest {
             vote: vote(),
             prev_log_id: None,
             entries: Vec::new(),
             leader_commit: None,
         };
-        requests.send(Append { request: request.into(), view: None }).await.unwrap();
+        send_message(&mut requests, Append { request: request.into(), view: None }).await.unwrap();
         tokio::time::timeout(PATIENCE, answers.recv()).await.expect("it is answered").unwrap()
     };
     assert_eq!(beat().await, Some(Ok(None)));

@@ -11,6 +11,7 @@ use aspen_model::limits;
 use iroh::endpoint::{RecvStream, SendStream};
 use irpc::rpc::RemoteService;
 use irpc::util::{AsyncReadVarintExt, WriteVarintExt};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
@@ -23,6 +24,9 @@ pub(crate) const WIRE_REQUEST_READ_TIMEOUT_MS: u64 = 5_000;
 /// Time for the peer to read an answer, or a message with several answers. The node or client that asked gives up
 /// earlier.
 pub(crate) const WIRE_ANSWER_TIMEOUT_MS: u64 = 10_000;
+
+/// The bytes of the longest varint in front of a message.
+const LEN_MAX_BYTES: usize = 4;
 
 /// The most memory that is allocated for a message before its bytes arrive. Most messages fit. The buffer gets one
 /// more byte, so that the read finds their end without growing it.
@@ -48,7 +52,7 @@ pub(crate) enum StreamError {
     Legacy,
     #[error("the peer did not read its answers within {0} ms")]
     NotTaken(u64),
-    #[error("sending the answer failed: {0}")]
+    #[error("sending failed: {0}")]
     Send(String),
 }
 
@@ -114,18 +118,25 @@ pub(crate) async fn read_rest<T: DeserializeOwned>(
     Ok(postcard::from_bytes(&in_time(read_bytes(recv, len)).await?)?)
 }
 
-/// Writes a message's length, and then the message.
+/// Writes a message's length, and then the message. The caller must set a timeout, and must not use the stream again if it gives up.
+///
+/// QUIC takes over the buffer in which the message is encoded, whereas irpc's sender would have it copied once more.
+pub(crate) async fn send_message(send: &mut SendStream, message: impl Serialize) -> Result<(), StreamError> {
+    let len = postcard::experimental::serialized_size(&message)?;
+    check(len as u64, WIRE_MESSAGE_MAX_BYTES)?;
+    let mut bytes = Vec::<u8>::with_capacity(LEN_MAX_BYTES + len);
+    bytes.write_length_prefixed(message)?;
+    send.write_chunk(bytes.into()).await.map_err(|error| StreamError::Send(error.to_string()))
+}
+
+/// Like [`send_message`], but fails if the peer does not take the message within `WIRE_ANSWER_TIMEOUT_MS`.
 pub(crate) async fn write_message(
     send: &mut SendStream,
-    message: &impl serde::Serialize,
+    message: &impl Serialize,
 ) -> Result<(), StreamError> {
-    let mut bytes = Vec::new();
-    bytes.write_length_prefixed(message)?;
-    let written =
-        tokio::time::timeout(Duration::from_millis(WIRE_ANSWER_TIMEOUT_MS), send.write_all(&bytes)).await;
-    written
-        .map_err(|_| StreamError::NotTaken(WIRE_ANSWER_TIMEOUT_MS))?
-        .map_err(|error| StreamError::Send(error.to_string()))
+    let limit_ms = WIRE_ANSWER_TIMEOUT_MS;
+    let sent = tokio::time::timeout(Duration::from_millis(limit_ms), send_message(send, message)).await;
+    sent.unwrap_or(Err(StreamError::NotTaken(limit_ms)))
 }
 
 async fn in_time<T>(read: impl Future<Output = Result<T, StreamError>>) -> Result<T, StreamError> {

@@ -6,10 +6,11 @@
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use iroh::endpoint::Connection;
+use iroh::endpoint::{Connection, RecvStream, SendStream};
 use irpc_iroh::IrohRemoteConnection;
 
 use super::errors::LinkError;
+use crate::wire::messages::RaftRpcProtocol;
 
 /// The peer that a call goes to.
 pub(crate) enum Callee<'a> {
@@ -43,6 +44,19 @@ pub(crate) async fn call<S: irpc::Service, T, F: Future<Output = irpc::Result<T>
         request(client).await.map_err(CallError::from)
     };
     tokio::time::timeout(timeout, called).await.unwrap_or(Err(CallError::TimedOut(timeout)))
+}
+
+/// Opens a stream with `request` within `timeout`, and returns its two directions without irpc's channels around them.
+pub(crate) async fn open_raw_stream(
+    connection: &Connection,
+    timeout: Duration,
+    request: RaftRpcProtocol,
+) -> Result<(SendStream, RecvStream), CallError> {
+    let open = |client: irpc::Client<RaftRpcProtocol>| async move {
+        let irpc::Request::Remote(remote) = client.request().await? else { unreachable!("a peer is remote") };
+        remote.write(request).await.map_err(irpc::Error::from)
+    };
+    call(Callee::Connected(connection), timeout, open).await
 }
 
 impl<'a> Callee<'a> {

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use aspen_store::types::TypeConfig;
-use iroh::endpoint::{Connection, VarInt};
+use iroh::endpoint::{Connection, SendStream, VarInt};
 use irpc::channel::mpsc;
 use openraft::errors::{RPCError, Unreachable};
 use openraft::raft::AppendEntriesRequest;
 
-use crate::peer::connection::call::{CallError, Callee, call};
-use crate::wire::messages::{Append, AppendStream};
+use crate::peer::connection::call::{CallError, open_raw_stream};
+use crate::wire::messages::AppendStream;
 use crate::wire::raft::AppendReply;
 
 /// The code that a connection is closed with when its answers stop coming.
@@ -25,16 +25,14 @@ pub(crate) type AppendResult = openraft::raft::AppendResult<TypeConfig>;
 pub(crate) async fn open_append_stream(
     connection: &Connection,
     timeout: Duration,
-) -> Result<(mpsc::Sender<Append>, mpsc::Receiver<AppendReply>), RpcError> {
-    let opened = call(Callee::Connected(connection), timeout, |client| {
-        client.bidi_streaming(AppendStream, PIPELINE_DEPTH, PIPELINE_DEPTH)
-    });
-    match opened.await {
+) -> Result<(SendStream, mpsc::Receiver<AppendReply>), RpcError> {
+    match open_raw_stream(connection, timeout, AppendStream.into()).await {
+        Ok((requests, results)) => Ok((requests, results.into())),
         Err(CallError::TimedOut(_)) => {
             connection.close(VarInt::from_u32(STALLED), b"no stream");
             Err(broken("no stream could be opened in time"))
         }
-        opened => opened.map_err(|error| unreachable(&error)),
+        Err(error) => Err(unreachable(&error)),
     }
 }
 
@@ -45,6 +43,3 @@ pub(crate) fn unreachable(error: &(impl std::error::Error + 'static)) -> RpcErro
 pub(crate) fn broken(reason: &str) -> RpcError {
     RpcError::Unreachable(Unreachable::from_string(reason))
 }
-
-/// The most requests in flight on one stream.
-const PIPELINE_DEPTH: usize = 64;

@@ -17,12 +17,12 @@ use iroh::endpoint::{Connection, RecvStream, SendStream};
 use prost::Message;
 use tokio::time::Instant;
 
-use crate::peer::connection::call::{CallError, Callee, call};
+use crate::peer::connection::call::{CallError, Callee, call, open_raw_stream};
 use crate::peer::connection::dialer::Dialer;
 use crate::peer::connection::links::ConnectionClass;
 use crate::wire::frame::{StreamError, WIRE_MESSAGE_MAX_BYTES, next_len, read_rest};
 use crate::wire::messages::{ForwardAnswer, ForwardStream, Forwarded};
-use crate::wire::mux::client::{PIPELINE_DEPTH, RequestStream};
+use crate::wire::mux::client::RequestStream;
 use crate::wire::mux::server::serve as answer_all;
 use crate::wire::mux::{FORWARD_BATCH_MAX_COUNT, Numbered, Payload};
 
@@ -188,9 +188,7 @@ impl Forwarding {
 /// Opens a stream on a connection to a node, within `timeout`.
 fn open_stream(node_id: NodeId, traffic: Traffic, connection: Connection, timeout: Duration) -> LeaderStream {
     let opened = async move {
-        let opened = call(Callee::Connected(&connection), timeout, |client| {
-            client.bidi_streaming(ForwardStream, PIPELINE_DEPTH, PIPELINE_DEPTH)
-        });
+        let opened = open_raw_stream(&connection, timeout, ForwardStream.into());
         opened.await.map_err(|error| match error {
             CallError::TimedOut(_) => "no stream could be opened in time".to_owned(),
             CallError::NotSent(reason) | CallError::Interrupted(reason) => reason,

@@ -11,10 +11,11 @@
 use std::time::{Duration, Instant};
 
 use aspen_raft::consensus::staleness::ConsensusState;
-use iroh::endpoint::Connection;
+use iroh::endpoint::{Connection, SendStream};
 use irpc::channel::mpsc;
 
 use super::append_stream::{AppendRequest, AppendResult, RpcError, broken, open_append_stream, unreachable};
+use crate::wire::frame::send_message;
 use crate::wire::messages::Append;
 use crate::wire::raft::{AppendReply, append_result};
 
@@ -24,7 +25,7 @@ pub(crate) struct HeartbeatStream(Option<OpenStream>);
 
 struct OpenStream {
     connection: Connection,
-    requests: mpsc::Sender<Append>,
+    requests: SendStream,
     results: mpsc::Receiver<AppendReply>,
     /// When its last answer arrived.
     answered_at: Option<Instant>,
@@ -60,7 +61,7 @@ impl HeartbeatStream {
 
 impl OpenStream {
     async fn exchange(&mut self, beat: Append) -> Result<AppendResult, RpcError> {
-        self.requests.send(beat).await.map_err(|error| unreachable(&error))?;
+        send_message(&mut self.requests, beat).await.map_err(|error| unreachable(&error))?;
         let answer = self.results.recv().await.map_err(|error| unreachable(&error))?;
         answer.map(append_result).ok_or_else(|| broken("the peer ended the stream"))
     }

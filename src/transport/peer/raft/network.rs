@@ -14,7 +14,7 @@ use aspen_store::copies::snapshot::SnapshotData;
 use aspen_store::types::{TypeConfig, Vote};
 use futures::stream::BoxStream;
 use futures::{FutureExt, Stream, StreamExt};
-use iroh::endpoint::{Connection, VarInt};
+use iroh::endpoint::{Connection, SendStream, VarInt};
 use irpc::channel::mpsc;
 use openraft::alias::SnapshotOf;
 use openraft::errors::{ReplicationClosed, StreamingError, Unreachable};
@@ -36,6 +36,7 @@ use crate::peer::connection::call::{CallError, call};
 use crate::peer::connection::dialer::Dialer;
 use crate::peer::connection::links::ConnectionClass;
 use crate::peer::connection::stall::stalled;
+use crate::wire::frame::send_message;
 use crate::wire::messages::{Append, CastPreVote, CastVote, RaftRpcProtocol, TransferLeadership};
 use crate::wire::raft::{AppendReply, append_result};
 
@@ -153,13 +154,13 @@ impl PeerClient {
 
 /// Sends requests as they come. It counts a request before it sends it, so that an answer never comes
 /// before its request is counted.
-async fn pump<S>(mut input: S, requests: mpsc::Sender<Append>, sent: Arc<AtomicU64>)
+async fn pump<S>(mut input: S, mut requests: SendStream, sent: Arc<AtomicU64>)
 where
     S: Stream<Item = AppendRequest> + Unpin,
 {
     while let Some(request) = input.next().await {
         sent.fetch_add(1, Ordering::Release);
-        if requests.send(Append { request: request.into(), view: None }).await.is_err() {
+        if send_message(&mut requests, Append { request: request.into(), view: None }).await.is_err() {
             return;
         }
     }

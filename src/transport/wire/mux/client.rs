@@ -15,15 +15,14 @@ use std::sync::{Mutex, MutexGuard};
 
 use aspen_model::NodeId;
 use aspen_raft::forward::ForwardError;
+use iroh::endpoint::{RecvStream, SendStream};
 use irpc::RpcMessage;
 use irpc::channel::mpsc as wire;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::{FORWARD_BATCH_MAX_BYTES, FORWARD_BATCH_MAX_COUNT, Numbered, Payload};
-
-/// Messages of either direction that may wait for the stream.
-pub(crate) const PIPELINE_DEPTH: usize = 16;
+use crate::wire::frame::send_message;
 
 /// Sends the requests of many tasks to one node. It lives as long as its connection, or until the last clone of it is dropped.
 #[derive(Debug)]
@@ -44,16 +43,13 @@ struct Queued<Q, A> {
     answer: oneshot::Sender<Result<A, ForwardError>>,
 }
 
-/// A stream's two directions.
-type Opened<Q, A> = (wire::Sender<Numbered<Q>>, wire::Receiver<Numbered<A>>);
-
 impl<Q: RpcMessage + Payload, A: RpcMessage> RequestStream<Q, A> {
     /// Takes requests for a stream to a node while it is still being opened. While the stream is blocked, twice `queued_max_count`
     /// requests can stay in memory after their callers have gone.
     pub(crate) fn open(
         node_id: NodeId,
         queued_max_count: usize,
-        opened: impl Future<Output = Result<Opened<Q, A>, String>> + Send + 'static,
+        opened: impl Future<Output = Result<(SendStream, RecvStream), String>> + Send + 'static,
     ) -> Self {
         let (requests, queue) = mpsc::channel(queued_max_count);
         tokio::spawn(run(node_id, opened, queue));
@@ -100,15 +96,15 @@ impl<A> Waiting<A> {
 /// Serves the queue until the connection ends, and then tells all who wait.
 async fn run<Q: RpcMessage + Payload, A: RpcMessage>(
     node_id: NodeId,
-    opened: impl Future<Output = Result<Opened<Q, A>, String>>,
+    opened: impl Future<Output = Result<(SendStream, RecvStream), String>>,
     mut queue: mpsc::Receiver<Queued<Q, A>>,
 ) {
     let waiting = Waiting(Mutex::default());
     let mut taken = Vec::new();
     let reason = match opened.await {
-        Ok((requests, answers)) => tokio::select! {
-            reason = send_all(&mut queue, &mut taken, &requests, &waiting) => reason,
-            reason = receive_all(answers, &waiting) => reason,
+        Ok((mut requests, answers)) => tokio::select! {
+            reason = send_all(&mut queue, &mut taken, &mut requests, &waiting) => reason,
+            reason = receive_all(answers.into(), &waiting) => reason,
         },
         Err(reason) => reason,
     };
@@ -127,7 +123,7 @@ async fn run<Q: RpcMessage + Payload, A: RpcMessage>(
 async fn send_all<Q: RpcMessage + Payload, A>(
     queue: &mut mpsc::Receiver<Queued<Q, A>>,
     taken: &mut Vec<Queued<Q, A>>,
-    requests: &wire::Sender<Numbered<Q>>,
+    requests: &mut SendStream,
     waiting: &Waiting<A>,
 ) -> String {
     let mut number = 0;
@@ -150,8 +146,8 @@ async fn send_all<Q: RpcMessage + Payload, A>(
                 waiting.lock().insert(number, answer);
                 (number, request)
             });
-            if let Err(error) = requests.send(Numbered(batch.collect())).await {
-                return format!("{error:#}");
+            if let Err(error) = send_message(requests, Numbered(batch.collect())).await {
+                return error.to_string();
             }
         }
     }
