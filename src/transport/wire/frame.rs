@@ -28,9 +28,11 @@ pub(crate) const WIRE_ANSWER_TIMEOUT_MS: u64 = 10_000;
 /// The bytes of the longest varint in front of a message.
 const LEN_MAX_BYTES: usize = 4;
 
-/// The most memory that is allocated for a message before its bytes arrive. Most messages fit. The buffer gets one
-/// more byte, so that the read finds their end without growing it.
+/// The most memory that is allocated for a message before its bytes arrive. Most messages fit.
 const FIRST_BUFFER_MAX_BYTES: usize = 8 * 1024;
+
+/// A full buffer grows by at most this multiple of the bytes that have arrived. Growing may copy them, so it takes few steps.
+const BUFFER_GROWTH_FACTOR: usize = 32;
 
 const _: () = assert!((limits::APPEND_BATCH_MAX_BYTES as u64) * 2 < WIRE_MESSAGE_MAX_BYTES);
 const _: () = assert!(limits::CLIENT_ATTEMPT_TIMEOUT_MS < WIRE_ANSWER_TIMEOUT_MS);
@@ -150,11 +152,35 @@ fn check(len: u64, max_bytes: u64) -> Result<(), StreamError> {
 }
 
 async fn read_bytes(recv: &mut (impl AsyncRead + Unpin), len: u64) -> Result<Vec<u8>, StreamError> {
-    let mut bytes =
-        Vec::with_capacity(usize::try_from(len).unwrap_or(usize::MAX).min(FIRST_BUFFER_MAX_BYTES) + 1);
-    recv.take(len).read_to_end(&mut bytes).await?;
-    if bytes.len() as u64 != len {
-        return Err(StreamError::Truncated);
+    let mut rest = recv.take(len);
+    let mut bytes = Vec::<u8>::new();
+    while rest.limit() > 0 {
+        if bytes.len() == bytes.capacity() {
+            let step_bytes = FIRST_BUFFER_MAX_BYTES.max(bytes.len() * BUFFER_GROWTH_FACTOR);
+            bytes.reserve_exact(usize::try_from(rest.limit()).unwrap_or(usize::MAX).min(step_bytes));
+        }
+        if rest.read_buf(&mut bytes).await? == 0 {
+            return Err(StreamError::Truncated);
+        }
     }
     Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_message_is_read_to_its_end_into_a_buffer_of_its_length() {
+        let stream: Vec<u8> = (0..=250).cycle().take(400_000).collect();
+        for len in [0, 1, FIRST_BUFFER_MAX_BYTES, FIRST_BUFFER_MAX_BYTES + 1, 200_000, 300_000] {
+            let mut recv = &stream[..];
+            let bytes = read_bytes(&mut recv, len as u64).await.unwrap();
+            assert_eq!(bytes, stream[..len]);
+            assert_eq!(bytes.capacity(), len);
+            assert_eq!(recv, &stream[len..]);
+        }
+        let truncated = read_bytes(&mut &stream[..], u64::MAX).await;
+        assert!(matches!(truncated, Err(StreamError::Truncated)));
+    }
 }
