@@ -11,6 +11,7 @@ mod forwarding;
 mod half_begun;
 mod handshake;
 mod heartbeats;
+mod key_exchange;
 mod reach;
 mod relay;
 mod samples;

@@ -1,4 +1,9 @@
-//! Selects the cryptographic library that TLS uses in this process.
+//! Selects the cryptographic library that TLS uses in this process, and the key exchange between peers.
+
+use std::sync::Arc;
+
+use rustls::NamedGroup;
+use rustls::crypto::CryptoProvider;
 
 /// Makes ring the default provider of rustls. `ractor_cluster` links a second library, and rustls panics rather
 /// than choose between the two.
@@ -6,4 +11,13 @@ pub fn choose_provider() {
     // The default can be set only once in a process, so a later call has no effect.
     #[allow(deprecated, reason = "ring lacks post-quantum algorithms, but iroh uses it too")]
     rustls::crypto::ring::default_provider().install_default().ok();
+}
+
+/// Returns iroh's provider without P-384, so that peers agree on X25519, which costs a fraction of the CPU time.
+///
+/// Another order would not be enough: a server of rustls 0.23.49 chooses P-384 whenever both ends support it.
+pub(crate) fn without_p384() -> Arc<CryptoProvider> {
+    let mut provider = Arc::unwrap_or_clone(iroh_relay::tls::default_provider());
+    provider.kx_groups.retain(|group| group.name() != NamedGroup::secp384r1);
+    Arc::new(provider)
 }

@@ -30,6 +30,7 @@ use self::resolver::SystemResolver;
 use self::trust::SystemTrust;
 use self::upstream::Upstream;
 use super::cause::{Cause, of_paths};
+use super::crypto_provider::without_p384;
 
 /// The resolver, the CAs and the proxy with which one endpoint reaches its relays. Clones share them, and one
 /// clone must live as long as the endpoint.
@@ -65,9 +66,9 @@ impl Outbound {
     }
 
     /// Returns a copy for iroh itself. Behind a multiplexer, iroh's only relay is on loopback, so the copy has
-    /// no proxy.
+    /// no proxy, and counts as having no relays.
     pub(crate) fn behind<Mux>(&self, mux: Option<&Mux>) -> Self {
-        Self { gateway: self.gateway.clone().filter(|_| mux.is_none()), ..self.clone() }
+        if mux.is_some() { Self { has_relays: false, gateway: None, ..self.clone() } } else { self.clone() }
     }
 
     /// Configures an endpoint.
@@ -79,6 +80,8 @@ impl Outbound {
             .dns_resolver(self.resolver.for_iroh())
             .ca_tls_config(self.trust.for_iroh())
             .net_report_config(reports);
+        // iroh has one provider for peers and for relays, and the web server in front of a relay may accept only P-384.
+        let builder = if self.has_relays { builder } else { builder.crypto_provider(without_p384()) };
         self.gateway.iter().fold(builder, |builder, gateway| builder.proxy_url(gateway.url.clone()))
     }
 

@@ -17,6 +17,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::sign::CertifiedKey;
 use rustls::{CertificateError, DigitallySignedStruct, SignatureScheme};
 
+use crate::network::crypto_provider::without_p384;
 use crate::wire::messages::ALPN_NAME;
 
 /// How long to wait for the second IP version once a node has answered on the first. It is the delay of Happy Eyeballs
@@ -58,9 +59,7 @@ async fn scan(addr: SocketAddr, timeout: Duration) -> Result<PublicKey, String> 
 }
 
 fn client_config(recorder: Arc<KeyRecorder>) -> noq::ClientConfig {
-    #[allow(deprecated, reason = "ring lacks post-quantum algorithms, but iroh uses it too")]
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let mut tls = rustls::ClientConfig::builder_with_provider(provider)
+    let mut tls = rustls::ClientConfig::builder_with_provider(without_p384())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .expect("ring supports TLS 1.3")
         .dangerous()
