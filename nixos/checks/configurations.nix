@@ -113,6 +113,14 @@ let
 
   settings = system: system.services.aspen.settings;
   file = system: system.environment.etc."aspen/aspen.toml".source;
+  udpLimits =
+    system: lib.attrVals [ "net.core.rmem_max" "net.core.wmem_max" ] system.boot.kernel.sysctl;
+  # Caddy's module has a lower default for both limits.
+  besideCaddy = evaluate "paris" {
+    services.caddy.enable = true;
+    boot.kernel.sysctl."net.core.wmem_max" = 1000000;
+  };
+  container = evaluate "paris" { boot.isContainer = true; };
   expect = expr: expected: { inherit expr expected; };
   expectLines =
     system: unit: lines:
@@ -132,6 +140,19 @@ let
     );
     "test: a peer has a host name" = expect (lib.head (settings home).peers).addresses [
       "berlin.example.com:4601"
+    ];
+
+    "test: the limits on UDP buffers are raised" = expect (udpLimits home) [
+      7340032
+      7340032
+    ];
+    "test: they merge with another module's, and yield to the user's" = expect (udpLimits besideCaddy) [
+      7340032
+      1000000
+    ];
+    "test: a container leaves them to its host" = expect (udpLimits container) [
+      null
+      null
     ];
 
     "test: the template lists each of its machines" = expect (settings rome).initial_cluster (

@@ -61,6 +61,9 @@ let
     && cfg.settings.serve_relay == null
     && !cfg.settings.iroh_mdns;
 
+  # What iroh asks for as the size of each UDP buffer. The kernel silently grants no more than its limit.
+  udpBufferBytes = 7 * 1024 * 1024;
+
   # A secret is never taken from the Nix store, which everyone can read.
   secretFile = types.nullOr types.externalPath;
 
@@ -473,6 +476,12 @@ in
         ++ lib.optional metricsBeyondLoopback (address.port cfg.settings.metrics_addr)
         ++ lib.optional (cfg.settings.serve_relay != null) (address.port cfg.settings.serve_relay)
         ++ map address.port hiqliteAddresses;
+    };
+
+    # Of several modules' defaults, NixOS takes the highest. A container has the limits of its host, and cannot change them.
+    boot.kernel.sysctl = lib.mkIf (!config.boot.isContainer) {
+      "net.core.rmem_max" = lib.mkDefault udpBufferBytes;
+      "net.core.wmem_max" = lib.mkDefault udpBufferBytes;
     };
 
     systemd.services.aspen.wantedBy = [ "multi-user.target" ];
