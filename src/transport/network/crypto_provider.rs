@@ -9,8 +9,7 @@ use rustls::crypto::CryptoProvider;
 /// than choose between the two.
 pub fn choose_provider() {
     // The default can be set only once in a process, so a later call has no effect.
-    #[allow(deprecated, reason = "ring lacks post-quantum algorithms, but iroh uses it too")]
-    rustls::crypto::ring::default_provider().install_default().ok();
+    Arc::unwrap_or_clone(iroh_relay::tls::default_provider()).install_default().ok();
 }
 
 /// Returns iroh's provider without P-384, so that peers agree on X25519, which costs a fraction of the CPU time.

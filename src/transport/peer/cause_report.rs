@@ -86,7 +86,7 @@ fn of_bypassed_proxy(endpoint: &NodeEndpoint) -> Option<Finding> {
 /// Returns why a peer cannot be reached. Returns `None` unless the last dial failed to reach it and no
 /// connection is open.
 async fn of_peer(dialer: &Dialer, node_id: NodeId) -> Option<Vec<Cause>> {
-    dialer.links.lost_for(node_id)?;
+    dialer.links.failures.lost_for(node_id)?;
     let info = dialer.book().to_dial(node_id)?.info;
     if !dialer.links.connections_of(info.public_key).is_empty() {
         return None;

@@ -8,8 +8,7 @@
 use std::time::Duration;
 
 use aspen_model::limits;
-use iroh::endpoint::{RecvStream, SendStream};
-use irpc::rpc::RemoteService;
+use iroh::endpoint::SendStream;
 use irpc::util::{AsyncReadVarintExt, WriteVarintExt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -56,15 +55,6 @@ pub(crate) enum StreamError {
     NotTaken(u64),
     #[error("sending failed: {0}")]
     Send(String),
-}
-
-/// Reads the first message of a stream, and makes channels of the rest.
-pub(crate) async fn read_request<S: RemoteService>(
-    send: SendStream,
-    mut recv: RecvStream,
-) -> Result<S::Message, StreamError> {
-    let request: S = read_first(&mut recv).await?;
-    Ok(request.with_remote_channels(recv, send))
 }
 
 /// Reads the first message of a stream, which is due as soon as the stream is open.

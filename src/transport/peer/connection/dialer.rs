@@ -209,7 +209,7 @@ impl Dialer {
         if class.is_vital() && dialed.as_ref().is_err_and(LinkError::is_lost) {
             let may_have_moved = matches!(dialed, Err(LinkError::OtherKey(_)))
                 || key.is_some_and(|key| may_be_stale(&self.links, key))
-                || self.links.lost_for(target).is_some_and(|lost| lost >= SLOW_CONNECT_TIMEOUT);
+                || self.links.failures.lost_for(target).is_some_and(|lost| lost >= SLOW_CONNECT_TIMEOUT);
             if may_have_moved {
                 // iroh tries other addresses only when no connection is left.
                 close(&before, DIAL_AGAIN, b"no answer to a new connection");
@@ -482,7 +482,7 @@ impl Dialer {
 
     /// Why the last attempt to reach a node failed, unless one has succeeded since.
     pub fn last_error(&self, node_id: NodeId) -> Option<String> {
-        self.links.failure_of(node_id)
+        self.links.failures.of(node_id)
     }
 
     /// The newest cluster version that a node's binary supports, by its last hello.

@@ -61,7 +61,7 @@ type Slot = Arc<AsyncMutex<Option<Connection>>>;
 #[derive(Default)]
 pub(crate) struct Links {
     slots: Mutex<HashMap<(NodeId, ConnectionClass), Slot>>,
-    pub(super) failures: Failures,
+    pub(crate) failures: Failures,
     /// How often a connection was replaced while it was still open.
     pub(crate) replacements: AtomicU64,
     open: Mutex<HashMap<PublicKey, Vec<WeakConnectionHandle>>>,
@@ -129,20 +129,6 @@ impl Links {
 
     pub(crate) fn rejected_by(&self) -> BTreeSet<NodeId> {
         lock(&self.rejected_by).keys().copied().collect()
-    }
-
-    pub(crate) fn failure_of(&self, target: NodeId) -> Option<String> {
-        self.failures.of(target)
-    }
-
-    /// Returns why a node must not take part: it has lost data, or its binary is too old.
-    pub(crate) fn unfit_because(&self, node_id: NodeId) -> Option<String> {
-        self.failures.unfit_because(node_id)
-    }
-
-    /// Returns how long a node has been unreachable. Returns `None` if the last dial reached it, even if it refused.
-    pub(crate) fn lost_for(&self, target: NodeId) -> Option<Duration> {
-        self.failures.lost_for(target)
     }
 
     /// Records that the owner of a key has received these addresses of this node.

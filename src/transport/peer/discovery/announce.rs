@@ -150,7 +150,7 @@ impl Announcer {
             if !self.dialer.connections_of(info.public_key).is_empty() {
                 return None;
             }
-            let lost = self.dialer.links.lost_for(node_id)?;
+            let lost = self.dialer.links.failures.lost_for(node_id)?;
             shortest = Some(shortest.map_or(lost, |shortest: Duration| shortest.min(lost)));
             locations.push(format!("node {node_id} at {}", addresses(&info)));
         }

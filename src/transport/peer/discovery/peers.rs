@@ -118,7 +118,7 @@ impl Peers for KnownPeers {
         self.dialer
             .guard()
             .reason()
-            .or_else(|| self.dialer.links.unfit_because(self.dialer.endpoint.node_id()))
+            .or_else(|| self.dialer.links.failures.unfit_because(self.dialer.endpoint.node_id()))
     }
 
     fn isolation_cause(&self) -> Option<String> {

@@ -189,10 +189,7 @@ impl Forwarding {
 fn open_stream(node_id: NodeId, traffic: Traffic, connection: Connection, timeout: Duration) -> LeaderStream {
     let opened = async move {
         let opened = open_raw_stream(&connection, timeout, ForwardStream.into());
-        opened.await.map_err(|error| match error {
-            CallError::TimedOut(_) => "no stream could be opened in time".to_owned(),
-            CallError::NotSent(reason) | CallError::Interrupted(reason) => reason,
-        })
+        opened.await.map_err(|error| format!("no stream could be opened: {error}"))
     };
     RequestStream::open(node_id, traffic.queued_max_count(), opened)
 }

@@ -26,7 +26,7 @@ use crate::peer::handlers::Handlers;
 use crate::peer::raft::forward;
 use crate::peer::rollback::Witnesses;
 use crate::ticket::node::public_key;
-use crate::wire::frame::{StreamError, read_first, read_request};
+use crate::wire::frame::{StreamError, read_first};
 use crate::wire::messages::{
     ALPN_SNAPSHOT, Append, AppendStream, RaftRpcMessage, RaftRpcProtocol, SnapshotRpcProtocol, protocol_of,
 };
@@ -259,10 +259,10 @@ fn payload_bytes(request: &AppendEntriesRequest<TypeConfig>) -> u64 {
 async fn serve_snapshot_stream(
     check: LeaderCheck,
     send: SendStream,
-    recv: RecvStream,
+    mut recv: RecvStream,
     handlers: Handlers,
 ) -> Result<(), StreamError> {
-    let request = read_request::<SnapshotRpcProtocol>(send, recv).await?;
+    let request = read_first::<SnapshotRpcProtocol>(&mut recv).await?.with_remote_channels(recv, send);
     // This runs in its own task, so that a snapshot that has arrived is installed even if its connection is
     // lost.
     log_panic(tokio::spawn(crate::peer::raft::snapshot::receive::serve(handlers, check, request)).await);

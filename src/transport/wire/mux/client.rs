@@ -25,16 +25,10 @@ use super::{FORWARD_BATCH_MAX_BYTES, FORWARD_BATCH_MAX_COUNT, Numbered, Payload}
 use crate::wire::frame::send_message;
 
 /// Sends the requests of many tasks to one node. It lives as long as its connection, or until the last clone of it is dropped.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct RequestStream<Q, A> {
     node_id: NodeId,
     requests: mpsc::Sender<Queued<Q, A>>,
-}
-
-impl<Q, A> Clone for RequestStream<Q, A> {
-    fn clone(&self) -> Self {
-        Self { node_id: self.node_id, requests: self.requests.clone() }
-    }
 }
 
 #[derive(Debug)]
