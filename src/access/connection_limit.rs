@@ -50,7 +50,7 @@ pub type Permit = OwnedSemaphorePermit;
 
 /// A slot that one source holds. Dropping it frees the slot.
 #[derive(Debug)]
-pub struct Place {
+pub struct Slot {
     source: Source,
     taken: Arc<Taken>,
     // The permit is released only after `drop` has lowered the source's count.
@@ -70,7 +70,7 @@ impl ConnectionLimit {
     }
 
     /// Whether `slot` was taken from this limit, and not from another one.
-    pub fn contains(&self, slot: &Place) -> bool {
+    pub fn contains(&self, slot: &Slot) -> bool {
         Arc::ptr_eq(&self.taken, &slot.taken)
     }
 
@@ -85,12 +85,12 @@ impl ConnectionLimit {
     }
 
     /// Takes a slot, unless all slots are taken or this source has reached its limit.
-    pub fn take(&self, source: Source) -> Option<Place> {
+    pub fn take(&self, source: Source) -> Option<Slot> {
         self.take_with_permit(self.try_permit()?, source)
     }
 
     /// Turns a permit into a slot of this source, unless the source has reached its limit.
-    pub fn take_with_permit(&self, permit: Permit, source: Source) -> Option<Place> {
+    pub fn take_with_permit(&self, permit: Permit, source: Source) -> Option<Slot> {
         let mut taken = lock(&self.taken);
         let of_source = taken.get(&source).copied().unwrap_or(0);
         if of_source >= self.of_source_max {
@@ -98,14 +98,14 @@ impl ConnectionLimit {
         }
         taken.insert(source, of_source + 1);
         drop(taken);
-        Some(Place { source, taken: self.taken.clone(), _permit: permit })
+        Some(Slot { source, taken: self.taken.clone(), _permit: permit })
     }
 }
 
-impl Drop for Place {
+impl Drop for Slot {
     fn drop(&mut self) {
         let mut taken = lock(&self.taken);
-        let of_source = taken.get_mut(&self.source).expect("whoever has a place is counted");
+        let of_source = taken.get_mut(&self.source).expect("a source that holds a slot is counted");
         *of_source -= 1;
         if *of_source == 0 {
             taken.remove(&self.source);
@@ -136,7 +136,7 @@ mod tests {
     #[test]
     fn one_source_takes_its_share_and_leaves_the_rest_to_others() {
         let limit = ConnectionLimit::new(4, 3);
-        let mut first: Vec<Place> = (0..3).map(|_| limit.take(source(1)).unwrap()).collect();
+        let mut first: Vec<Slot> = (0..3).map(|_| limit.take(source(1)).unwrap()).collect();
         assert!(limit.take(source(1)).is_none());
         let other = limit.take(source(2)).unwrap();
         assert!(limit.take(source(3)).is_none(), "there are four");

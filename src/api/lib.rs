@@ -103,7 +103,7 @@ const LOGINS_MAX_COUNT: usize = 2_048;
 const HEALTH_CALLS_MAX_COUNT: usize = 2_048;
 
 /// Connections beyond the limit that operators may have, for `aspen status`, `doctor` or `backup`.
-const OPERATOR_PLACES_COUNT: usize = 16;
+const OPERATOR_SLOTS_COUNT: usize = 16;
 
 /// The reply to clients of etcd's API v2. It is plain text, as in etcd, because they take status 404 with any JSON for a missing key.
 const NO_API_V2: &str =
@@ -182,7 +182,7 @@ struct Shared {
     input: InputAccount,
     unsent: sending::Unsent,
     logins: Arc<Semaphore>,
-    operator_places: Arc<Semaphore>,
+    operator_slots: Arc<Semaphore>,
     login_queue: LoginQueue,
     health_calls: Arc<Semaphore>,
     conditions: OnceLock<conditions::Subscription>,
@@ -249,7 +249,7 @@ impl Api {
             input: InputAccount::new(bounds, memory.stream_window_bytes),
             unsent: sending::Unsent::default(),
             logins: Arc::new(Semaphore::new(LOGINS_MAX_COUNT)),
-            operator_places: Arc::new(Semaphore::new(OPERATOR_PLACES_COUNT)),
+            operator_slots: Arc::new(Semaphore::new(OPERATOR_SLOTS_COUNT)),
             login_queue: LoginQueue::new(&memory),
             health_calls: Arc::new(Semaphore::new(HEALTH_CALLS_MAX_COUNT)),
             conditions: OnceLock::new(),

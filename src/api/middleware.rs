@@ -178,7 +178,7 @@ async fn answer<F: Future<Output = Response>>(
     if sender.connection.is_for_probe
         && !is_open
         && route.is_some_and(|route| !MONITORING_PATHS.contains(&route))
-        && !take_operator_place(shared, route, sender).boxed().await
+        && !take_operator_slot(shared, route, sender).boxed().await
         && !has_shown_token
     {
         return Err(ApiError::ConnectionsFull { max_count: shared.connections_max_count() });
@@ -209,7 +209,7 @@ async fn answer<F: Future<Output = Response>>(
 
 /// Gives a connection beyond the limit a reserved slot, if one is free and the sender is an operator. Returns whether it has one. Routes
 /// that applications use do not qualify: `FAST_PATHS`, `/watch`, and etcd's methods except the JSON login.
-async fn take_operator_place(shared: &Shared, route: Option<&str>, sender: &Credentials) -> bool {
+async fn take_operator_slot(shared: &Shared, route: Option<&str>, sender: &Credentials) -> bool {
     let is_of_applications = |route: &str| {
         (is_etcd_route(route) && route != "/v3/auth/authenticate")
             || FAST_PATHS.contains(&route)
@@ -219,9 +219,9 @@ async fn take_operator_place(shared: &Shared, route: Option<&str>, sender: &Cred
     {
         return false;
     }
-    let place = shared.operator_places.clone().try_acquire_owned();
-    let own = &sender.connection.operator_place;
-    own.get().is_some() || place.is_ok_and(|place| own.set(place).is_ok())
+    let slot = shared.operator_slots.clone().try_acquire_owned();
+    let own = &sender.connection.operator_slot;
+    own.get().is_some() || slot.is_ok_and(|slot| own.set(slot).is_ok())
 }
 
 /// Refuses senders that this node does not admit. The route's [`Policy`] decides what the others may do.

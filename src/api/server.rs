@@ -56,7 +56,7 @@ use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use self::calls::Calls;
 use self::connection::{
-    Channel, Connection, ConnectionPlace, ConnectionPlaces, HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT,
+    Channel, Connection, ConnectionSlot, ConnectionSlots, HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT,
 };
 use self::known_sources::Origin;
 use self::listeners::{Accepted, ClientListener};
@@ -65,7 +65,7 @@ use self::tls::Tls;
 use self::write_coalescing::CoalescingStream;
 use self::write_timeout::WriteTimeout;
 use super::{Api, HTTP_HEADER_MAX_BYTES};
-use aspen_access::connection_limit::{ACCEPT_RETRY_MS, Place};
+use aspen_access::connection_limit::{ACCEPT_RETRY_MS, Slot};
 use aspen_access::log_throttle::LogThrottle;
 use aspen_access::tunneled::{Halves, Tunneled};
 use idle::HeadTimer;
@@ -134,7 +134,7 @@ pub fn serve(
             shutdown,
         });
         let max_count = server.api.shared.connections_max_count();
-        let mut places = ConnectionPlaces::new(max_count);
+        let mut slots = ConnectionSlots::new(max_count);
         let mut closed = LogThrottle::default();
         let mut full = LogThrottle::default();
         let connections = TaskTracker::new();
@@ -144,7 +144,7 @@ pub fn serve(
                 () = server.shutdown.cancelled() => break,
                 Some(accepted) = incoming.next() => accepted,
                 Some(tunneled) = tunneled.recv() => {
-                    connections.spawn(serve_tunneled(places.admit_client(tunneled.key), tunneled, server.clone()));
+                    connections.spawn(serve_tunneled(slots.admit_client(tunneled.key), tunneled, server.clone()));
                     continue;
                 }
             };
@@ -159,21 +159,21 @@ pub fn serve(
                 }
             };
             let charge = server.api.charge_connection();
-            let place = if charge.is_some() { places.admit(addr) } else { Some(places.admit_for_probe()) };
-            if let Some(place) = place {
-                if let ConnectionPlace::ForProbe(_) = place
+            let slot = if charge.is_some() { slots.admit(addr) } else { Some(slots.admit_for_probe()) };
+            if let Some(slot) = slot {
+                if let ConnectionSlot::ForProbe(_) = slot
                     && let Some(count) = full.note(Instant::now())
                 {
                     tracing::warn!(
                         "connection limit reached ({}): {count} new connections were served only briefly, the last one from {addr}",
                         if charge.is_some() {
-                            places.limit_reached(addr)
+                            slots.limit_reached(addr)
                         } else {
                             "no memory for more".to_owned()
                         }
                     );
                 }
-                let served = serve_in(place, places.origin(addr), stream, server.clone());
+                let served = serve_in(slot, slots.origin(addr), stream, server.clone());
                 connections.spawn(served.map(move |()| drop(charge)));
             } else if let Some(count) = closed.note(Instant::now()) {
                 tracing::warn!(
@@ -205,12 +205,8 @@ fn is_connection_error(error: &io::Error) -> bool {
 }
 
 /// Serves a connection from a tunnel, or closes it if it got no slot or no memory.
-async fn serve_tunneled(
-    place: Option<Place>,
-    Tunneled { halves, key, listen }: Tunneled,
-    server: Arc<Server>,
-) {
-    let Some(_held) = place.zip(server.api.charge_connection()) else { return };
+async fn serve_tunneled(slot: Option<Slot>, Tunneled { halves, key, listen }: Tunneled, server: Arc<Server>) {
+    let Some(_held) = slot.zip(server.api.charge_connection()) else { return };
     let known = Connection::new(SocketOwner::default(), None, false).over(Channel::Tunnel { key, listen });
     serve_http(halves, Arc::new(known), &server).await;
 }
@@ -225,7 +221,7 @@ fn configure(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)
 }
 
-async fn serve_in(place: ConnectionPlace, origin: Option<Origin>, stream: Accepted, server: Arc<Server>) {
+async fn serve_in(slot: ConnectionSlot, origin: Option<Origin>, stream: Accepted, server: Arc<Server>) {
     let caller = match &stream {
         Accepted::Tcp(tcp) | Accepted::PlainTcp(tcp) => configure(tcp).and_then(|()| SocketOwner::of(tcp)),
         Accepted::Unix(unix) => SocketOwner::of_unix(unix),
@@ -237,19 +233,19 @@ async fn serve_in(place: ConnectionPlace, origin: Option<Origin>, stream: Accept
             return;
         }
     };
-    match place {
-        ConnectionPlace::Placed { place, unauthenticated } => {
+    match slot {
+        ConnectionSlot::Granted { slot, unauthenticated } => {
             let mut known = Connection::new(caller, unauthenticated, false);
             known.origin = origin;
             serve_socket(stream, known, &server).await;
-            drop(place);
+            drop(slot);
         }
-        ConnectionPlace::ForProbe(given_up) => {
+        ConnectionSlot::ForProbe(given_up) => {
             let mut known = Connection::new(caller, None, true);
             known.origin = origin;
-            let operator_place = known.operator_place.clone();
+            let operator_slot = known.operator_slot.clone();
             let mut served = pin!(serve_socket(stream, known, &server));
-            if given_up.run_until_cancelled(served.as_mut()).await.is_none() && operator_place.get().is_some()
+            if given_up.run_until_cancelled(served.as_mut()).await.is_none() && operator_slot.get().is_some()
             {
                 served.await;
             }

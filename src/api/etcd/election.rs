@@ -14,7 +14,7 @@ use tonic::Status;
 use super::framing::Messages;
 use super::kv::outcome;
 use super::lock::not_found_as_unknown;
-use super::waiters::{Place, is_created_at, keys_of};
+use super::waiters::{QueueEntry, is_created_at, keys_of};
 use super::{Caller, Etcd};
 use crate::admission::open::{Charge, Priority};
 use crate::refusal::Refusal;
@@ -25,15 +25,15 @@ pub(super) async fn campaign(
     CampaignRequest { name, lease, value }: CampaignRequest,
 ) -> Result<CampaignResponse, Refusal> {
     let lease = etcd.lease_or_new(&caller, &name, lease).await?;
-    let Place { key, created: rev } =
+    let QueueEntry { key, created: rev } =
         etcd.queue(&caller, &name, lease, value).await.map_err(not_found_as_unknown)?;
     Ok(CampaignResponse { header: etcd.header_now()?, leader: Some(LeaderKey { name, key, rev, lease }) })
 }
 
-fn place_of(leader: Option<LeaderKey>) -> Result<(Place, i64), Refusal> {
+fn entry_of(leader: Option<LeaderKey>) -> Result<(QueueEntry, i64), Refusal> {
     let missing = || Status::unknown("\"leader\" field must be provided");
     let LeaderKey { key, rev, lease, .. } = leader.ok_or_else(missing)?;
-    Ok((Place { key, created: rev }, lease))
+    Ok((QueueEntry { key, created: rev }, lease))
 }
 
 pub(super) async fn proclaim(
@@ -41,10 +41,10 @@ pub(super) async fn proclaim(
     caller: Caller,
     ProclaimRequest { leader, value }: ProclaimRequest,
 ) -> Result<ProclaimResponse, Refusal> {
-    let (place, lease) = place_of(leader)?;
+    let (entry, lease) = entry_of(leader)?;
     let proclaim = TxnRequest {
-        compare: vec![is_created_at(&place.key, place.created)],
-        success: vec![PutRequest { lease, ..PutRequest::new(place.key, value) }.into()],
+        compare: vec![is_created_at(&entry.key, entry.created)],
+        success: vec![PutRequest { lease, ..PutRequest::new(entry.key, value) }.into()],
         failure: Vec::new(),
     };
     // The error for changed users or roles is not converted, because it makes this node retry the call under the new permissions.
@@ -63,7 +63,7 @@ pub(super) async fn resign(
     caller: Caller,
     ResignRequest { leader }: ResignRequest,
 ) -> Result<ResignResponse, Refusal> {
-    let revision = etcd.leave(&caller, &place_of(leader)?.0).await?;
+    let revision = etcd.leave(&caller, &entry_of(leader)?.0).await?;
     Ok(ResignResponse { header: etcd.header(revision)? })
 }
 

@@ -50,8 +50,8 @@ pub(super) async fn lock(
     LockRequest { name, lease }: LockRequest,
 ) -> Result<LockResponse, Refusal> {
     let lease = etcd.lease_or_new(&caller, &name, lease).await?;
-    let place = etcd.queue(&caller, &name, lease, Bytes::new()).await.map_err(not_found_as_unknown)?;
-    Ok(LockResponse { header: etcd.header_now()?, key: place.key })
+    let entry = etcd.queue(&caller, &name, lease, Bytes::new()).await.map_err(not_found_as_unknown)?;
+    Ok(LockResponse { header: etcd.header_now()?, key: entry.key })
 }
 
 pub(super) async fn unlock(

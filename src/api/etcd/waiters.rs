@@ -25,7 +25,7 @@ const LEAVE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A client's key in the queue of a lock or an election.
 #[derive(Clone, Debug)]
-pub(super) struct Place {
+pub(super) struct QueueEntry {
     pub(super) key: Bytes,
     /// The revision that created the key, which distinguishes it from a later key of the same name.
     pub(super) created: i64,
@@ -88,32 +88,32 @@ impl Etcd {
         name: &[u8],
         lease: i64,
         value: Bytes,
-    ) -> Result<Place, Refusal> {
+    ) -> Result<QueueEntry, Refusal> {
         let credentials = caller.credentials();
         let key = Bytes::from([name, format!("/{lease:x}").as_bytes()].concat());
         // In a task: the key may be written after the client has gone, and must be deleted then too.
         let entering = tokio::spawn(self.clone().enter(credentials.clone(), key, lease, value));
         let entered = entering.await.map_err(|error| Status::internal(error.to_string()))?;
-        let (place, mut cleanup) = entered?;
+        let (entry, mut cleanup) = entered?;
         loop {
             let last_two = RangeRequest {
                 limit: 2,
                 keys_only: true,
                 sort_order: SortOrder::Descend.into(),
                 sort_target: SortTarget::Create.into(),
-                max_create_revision: place.created,
+                max_create_revision: entry.created,
                 ..keys_of(name).into()
             };
             let read = |etcd: Etcd, caller, request| async move { etcd.read(&caller, request).await };
             let found = run(self, credentials, last_two, read).await?;
             let seen = found.header.map_or(0, |header| header.revision).into();
             let mut last_two = found.kvs.into_iter();
-            if last_two.next().is_none_or(|own| own.key != place.key) {
+            if last_two.next().is_none_or(|own| own.key != entry.key) {
                 return Err(Status::unknown("etcdserver: requested lease not found").into());
             }
             let Some(before) = last_two.next() else {
                 cleanup.is_due = false;
-                return Ok(place);
+                return Ok(entry);
             };
             cleanup.is_due = true;
             self.await_deletion(before.key, seen).await?;
@@ -130,7 +130,7 @@ impl Etcd {
         key: Bytes,
         lease: i64,
         value: Bytes,
-    ) -> Result<(Place, KeyCleanup), Refusal> {
+    ) -> Result<(QueueEntry, KeyCleanup), Refusal> {
         let bytes = CALL_BYTES + 3 * key.len() + value.len();
         let charge = Some(self.open.charge(&credentials.connection, Priority::Stream, bytes)?);
         let enter = PutRequest { lease, prev_kv: true, ..PutRequest::new(key.clone(), value) };
@@ -142,7 +142,10 @@ impl Etcd {
         let is_ours = Compare::new(key.clone(), CompareResult::Equal, TargetUnion::ModRevision(written));
         // A key that existed before may hold the lock. Its cleanup is enabled only once `queue` finds another key ahead of it.
         let is_due = entered.prev_kv.is_none();
-        Ok((Place { key, created }, KeyCleanup { etcd: self, leave: delete_if(is_ours), is_due, charge }))
+        Ok((
+            QueueEntry { key, created },
+            KeyCleanup { etcd: self, leave: delete_if(is_ours), is_due, charge },
+        ))
     }
 
     async fn await_deletion(&self, key: Bytes, seen: Revision) -> Result<(), Refusal> {
@@ -167,8 +170,8 @@ impl Etcd {
     }
 
     /// Deletes a client's key from its queue, and returns the revision after that.
-    pub(super) async fn leave(&self, caller: &Caller, place: &Place) -> Result<i64, Refusal> {
-        let leave = delete_if(is_created_at(&place.key, place.created));
+    pub(super) async fn leave(&self, caller: &Caller, entry: &QueueEntry) -> Result<i64, Refusal> {
+        let leave = delete_if(is_created_at(&entry.key, entry.created));
         Ok(self.write(caller, leave).await?.revision)
     }
 

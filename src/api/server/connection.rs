@@ -27,7 +27,7 @@ use super::inflow::Inflow;
 use super::known_sources::{KnownSources, Origin};
 use super::peer_uid::SocketOwner;
 use super::tls::ClientCertificate;
-use aspen_access::connection_limit::{ConnectionLimit, Place, Source};
+use aspen_access::connection_limit::{ConnectionLimit, Slot, Source};
 use aspen_access::open_files::HTTP_PROBES_MAX_COUNT;
 
 /// Connections from other machines on which no request was admitted yet. The rest is left to clients with the
@@ -46,7 +46,7 @@ const OWN_HEALTH_CALLS_MAX_COUNT: usize = 2;
 const THIS_MACHINE: Source = Source::Ip(IpAddr::V4(Ipv4Addr::LOCALHOST));
 
 /// The slots for connections.
-pub(crate) struct ConnectionPlaces {
+pub(crate) struct ConnectionSlots {
     max_count: usize,
     all: ConnectionLimit,
     unauthenticated: ConnectionLimit,
@@ -56,9 +56,9 @@ pub(crate) struct ConnectionPlaces {
 }
 
 /// Whether a new connection gets a slot within the connection limit, or is served only briefly.
-pub(crate) enum ConnectionPlace {
+pub(crate) enum ConnectionSlot {
     /// The connection has a slot. One from another machine also holds a slot for unauthenticated ones, until a request is authorized.
-    Placed { place: Place, unauthenticated: Option<Place> },
+    Granted { slot: Slot, unauthenticated: Option<Slot> },
     /// No slot is left. The connection is served briefly, and is closed when this token is cancelled.
     ForProbe(CancellationToken),
 }
@@ -88,13 +88,13 @@ pub(crate) struct Connection {
     /// The client's address, or `None` if the connection comes from this machine or through a tunnel.
     pub(crate) origin: Option<Origin>,
     /// The slot among unauthenticated connections, which one from another machine holds until a request is authorized.
-    unauthenticated: Mutex<Option<Place>>,
+    unauthenticated: Mutex<Option<Slot>>,
     /// Cancelled once a request was authorized, or the client has shown a certificate.
     pub(crate) authenticated: CancellationToken,
     /// Whether the connection is beyond the limit, and so is served only briefly.
     pub(crate) is_for_probe: bool,
     /// Set if it has no ordinary slot, but one of those that are reserved for operators.
-    pub(crate) operator_place: Arc<OnceLock<OwnedSemaphorePermit>>,
+    pub(crate) operator_slot: Arc<OnceLock<OwnedSemaphorePermit>>,
     /// The one login slot that is reserved for this connection. The HTTP/2 timeout for authenticating waits for the login that holds it.
     pub(crate) login: Arc<Semaphore>,
     pub(crate) health_calls: Arc<Semaphore>,
@@ -121,7 +121,7 @@ fn is_of_this_machine(addr: SocketAddr) -> bool {
     addr.ip().to_canonical().is_loopback()
 }
 
-impl ConnectionPlaces {
+impl ConnectionSlots {
     pub(crate) fn new(max_count: usize) -> Self {
         let all = ConnectionLimit::new(max_count, of_source_max_count(max_count));
         let unauthenticated = ConnectionLimit::new(
@@ -148,7 +148,7 @@ impl ConnectionPlaces {
     }
 
     /// Admits a connection. Returns `None` if it must be closed, because its source has too many unauthenticated ones.
-    pub(crate) fn admit(&mut self, addr: SocketAddr) -> Option<ConnectionPlace> {
+    pub(crate) fn admit(&mut self, addr: SocketAddr) -> Option<ConnectionSlot> {
         let is_own = is_of_this_machine(addr);
         let source = if is_own { THIS_MACHINE } else { Source::at(addr) };
         let spare = self.origin(addr).and_then(|origin| origin.take_spare());
@@ -159,17 +159,17 @@ impl ConnectionPlaces {
             None => return Some(self.admit_for_probe()),
         };
         match self.all.take(source) {
-            Some(place) => Some(ConnectionPlace::Placed { place, unauthenticated }),
+            Some(slot) => Some(ConnectionSlot::Granted { slot, unauthenticated }),
             None => Some(self.admit_for_probe()),
         }
     }
 
     /// A slot for a connection of an admitted client, if one is left.
-    pub(crate) fn admit_client(&self, key: PublicKey) -> Option<Place> {
+    pub(crate) fn admit_client(&self, key: PublicKey) -> Option<Slot> {
         self.all.take(Source::Client(key))
     }
 
-    pub(crate) fn admit_for_probe(&mut self) -> ConnectionPlace {
+    pub(crate) fn admit_for_probe(&mut self) -> ConnectionSlot {
         if self.probes.len() == HTTP_PROBES_MAX_COUNT
             && let Some(oldest) = self.probes.pop_front()
         {
@@ -177,12 +177,12 @@ impl ConnectionPlaces {
         }
         let given_up = CancellationToken::new();
         self.probes.push_back(given_up.clone());
-        ConnectionPlace::ForProbe(given_up)
+        ConnectionSlot::ForProbe(given_up)
     }
 }
 
 impl Connection {
-    pub(crate) fn new(caller: SocketOwner, unauthenticated: Option<Place>, is_for_probe: bool) -> Self {
+    pub(crate) fn new(caller: SocketOwner, unauthenticated: Option<Slot>, is_for_probe: bool) -> Self {
         Self {
             channel: Channel::Plain,
             node_has_tls: false,
@@ -191,7 +191,7 @@ impl Connection {
             unauthenticated: Mutex::new(unauthenticated),
             authenticated: CancellationToken::new(),
             is_for_probe,
-            operator_place: Arc::default(),
+            operator_slot: Arc::default(),
             login: Arc::new(Semaphore::new(1)),
             health_calls: Arc::new(Semaphore::new(OWN_HEALTH_CALLS_MAX_COUNT)),
             used_allowance_bytes: Arc::default(),
@@ -221,8 +221,8 @@ impl Connection {
     /// Returns whether the connection may idle. An unauthenticated one needs one of the slots for addresses that have authenticated.
     pub(crate) fn try_keep(&self) -> bool {
         let mut unauthenticated = self.unauthenticated.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(place) = unauthenticated.as_mut() else { return true };
-        self.origin.as_ref().is_some_and(|origin| origin.try_make_spare(place))
+        let Some(slot) = unauthenticated.as_mut() else { return true };
+        self.origin.as_ref().is_some_and(|origin| origin.try_make_spare(slot))
     }
 
     /// Frees the slot among unauthenticated connections and lifts their limits, once a request was authorized.
@@ -243,63 +243,63 @@ mod tests {
 
     const MAX_COUNT: usize = 5_000;
 
-    fn admit(places: &mut ConnectionPlaces, from: &str) -> Option<ConnectionPlace> {
-        places.admit(format!("{from}:50000").parse().unwrap())
+    fn admit(slots: &mut ConnectionSlots, from: &str) -> Option<ConnectionSlot> {
+        slots.admit(format!("{from}:50000").parse().unwrap())
     }
 
-    fn is_placed(place: Option<&ConnectionPlace>) -> bool {
-        matches!(place.expect("it is not closed"), ConnectionPlace::Placed { .. })
+    fn is_granted(slot: Option<&ConnectionSlot>) -> bool {
+        matches!(slot.expect("it is not closed"), ConnectionSlot::Granted { .. })
     }
 
     #[test]
-    fn one_address_takes_its_part_of_the_unauthenticated_places_until_it_shows_the_token() {
-        let mut places = ConnectionPlaces::new(MAX_COUNT);
+    fn one_address_takes_its_part_of_the_unauthenticated_slots_until_it_shows_the_token() {
+        let mut slots = ConnectionSlots::new(MAX_COUNT);
         let of_source = HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT;
-        let mut silent: Vec<_> = (0..of_source).map(|_| admit(&mut places, "192.0.2.1")).collect();
-        assert!(silent.iter().all(|place| is_placed(place.as_ref())));
-        assert!(admit(&mut places, "192.0.2.1").is_none());
+        let mut silent: Vec<_> = (0..of_source).map(|_| admit(&mut slots, "192.0.2.1")).collect();
+        assert!(silent.iter().all(|slot| is_granted(slot.as_ref())));
+        assert!(admit(&mut slots, "192.0.2.1").is_none());
         for other in ["192.0.2.2", "127.0.0.1"] {
-            assert!(is_placed(admit(&mut places, other).as_ref()), "{other}");
+            assert!(is_granted(admit(&mut slots, other).as_ref()), "{other}");
         }
-        let Some(Some(ConnectionPlace::Placed { unauthenticated, .. })) = silent.first_mut() else {
-            panic!("it has a place")
+        let Some(Some(ConnectionSlot::Granted { unauthenticated, .. })) = silent.first_mut() else {
+            panic!("it has a slot")
         };
         *unauthenticated = None;
-        assert!(is_placed(admit(&mut places, "192.0.2.1").as_ref()));
+        assert!(is_granted(admit(&mut slots, "192.0.2.1").as_ref()));
     }
 
     #[test]
     fn unauthenticated_clients_leave_room_for_this_machine_and_for_probes() {
-        let mut places = ConnectionPlaces::new(MAX_COUNT);
+        let mut slots = ConnectionSlots::new(MAX_COUNT);
         let addresses =
             (0..HTTP_UNAUTHENTICATED_MAX_COUNT).map(|number| format!("198.51.100.{}", number % 200));
-        let unauthenticated: Vec<_> = addresses.map(|from| admit(&mut places, &from)).collect();
-        assert!(unauthenticated.iter().all(|place| is_placed(place.as_ref())));
-        assert!(!is_placed(admit(&mut places, "192.0.2.1").as_ref()));
-        assert_eq!(places.limit_reached("192.0.2.1:1".parse().unwrap()), "2048 unauthenticated connections");
-        assert!(is_placed(admit(&mut places, "127.0.0.1").as_ref()));
+        let unauthenticated: Vec<_> = addresses.map(|from| admit(&mut slots, &from)).collect();
+        assert!(unauthenticated.iter().all(|slot| is_granted(slot.as_ref())));
+        assert!(!is_granted(admit(&mut slots, "192.0.2.1").as_ref()));
+        assert_eq!(slots.limit_reached("192.0.2.1:1".parse().unwrap()), "2048 unauthenticated connections");
+        assert!(is_granted(admit(&mut slots, "127.0.0.1").as_ref()));
     }
 
     #[test]
     fn known_address_gets_a_limited_number_of_spare_connections() {
-        let mut places = ConnectionPlaces::new(MAX_COUNT);
-        places.origin("192.0.2.1:1".parse().unwrap()).unwrap().note_authenticated();
-        let open: Vec<_> = (0..MAX_COUNT).map_while(|_| admit(&mut places, "192.0.2.1")).collect();
+        let mut slots = ConnectionSlots::new(MAX_COUNT);
+        slots.origin("192.0.2.1:1".parse().unwrap()).unwrap().note_authenticated();
+        let open: Vec<_> = (0..MAX_COUNT).map_while(|_| admit(&mut slots, "192.0.2.1")).collect();
         let spares = (MAX_COUNT - HTTP_UNAUTHENTICATED_MAX_COUNT) / 4;
         assert_eq!(open.len(), spares + HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT);
     }
 
     #[test]
     fn spare_connections_are_kept_at_their_limit_and_others_once_one_has_closed() {
-        let mut places = ConnectionPlaces::new(16);
+        let mut slots = ConnectionSlots::new(16);
         let addr = "192.0.2.1:1".parse().unwrap();
-        places.origin(addr).unwrap().note_authenticated();
+        slots.origin(addr).unwrap().note_authenticated();
         let [first, second, third] = std::array::from_fn(|_| {
-            let Some(ConnectionPlace::Placed { unauthenticated, .. }) = places.admit(addr) else {
-                panic!("it has a place")
+            let Some(ConnectionSlot::Granted { unauthenticated, .. }) = slots.admit(addr) else {
+                panic!("it has a slot")
             };
             Connection {
-                origin: places.origin(addr),
+                origin: slots.origin(addr),
                 ..Connection::new(SocketOwner::default(), unauthenticated, false)
             }
         });
@@ -310,20 +310,20 @@ mod tests {
 
     #[test]
     fn all_addresses_of_this_machine_are_one_source() {
-        let mut places = ConnectionPlaces::new(MAX_COUNT);
+        let mut slots = ConnectionSlots::new(MAX_COUNT);
         let addresses = (0..of_source_max_count(MAX_COUNT)).map(|n| format!("127.0.0.{}", n % 200));
-        let own: Vec<_> = addresses.map(|from| admit(&mut places, &from)).collect();
-        assert!(own.iter().all(|place| is_placed(place.as_ref())));
-        assert!(!is_placed(admit(&mut places, "127.0.0.1").as_ref()));
-        assert!(is_placed(admit(&mut places, "192.0.2.1").as_ref()));
+        let own: Vec<_> = addresses.map(|from| admit(&mut slots, &from)).collect();
+        assert!(own.iter().all(|slot| is_granted(slot.as_ref())));
+        assert!(!is_granted(admit(&mut slots, "127.0.0.1").as_ref()));
+        assert!(is_granted(admit(&mut slots, "192.0.2.1").as_ref()));
     }
 
     #[test]
-    fn of_connections_without_a_place_the_newest_are_kept() {
-        let mut places = ConnectionPlaces::new(MAX_COUNT);
-        let mut probe = || match places.admit_for_probe() {
-            ConnectionPlace::ForProbe(given_up) => given_up,
-            ConnectionPlace::Placed { .. } => panic!("there is no place"),
+    fn of_connections_without_a_slot_the_newest_are_kept() {
+        let mut slots = ConnectionSlots::new(MAX_COUNT);
+        let mut probe = || match slots.admit_for_probe() {
+            ConnectionSlot::ForProbe(given_up) => given_up,
+            ConnectionSlot::Granted { .. } => panic!("there is no slot"),
         };
         let first = probe();
         let others: Vec<_> = (1..HTTP_PROBES_MAX_COUNT).map(|_| probe()).collect();

@@ -10,7 +10,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use aspen_access::connection_limit::{ConnectionLimit, Place, Source};
+use aspen_access::connection_limit::{ConnectionLimit, Slot, Source};
 use aspen_access::open_files::HTTP_CONNECTIONS_MAX_COUNT;
 
 /// The most addresses that are remembered. It equals the highest connection limit, and they take about 4 MiB.
@@ -56,15 +56,15 @@ impl Origin {
     }
 
     /// Takes a slot in which an unauthenticated connection may idle, if a client has authenticated from this address and one is left.
-    pub(super) fn take_spare(&self) -> Option<Place> {
+    pub(super) fn take_spare(&self) -> Option<Slot> {
         if self.is_known() { self.known.spares.take(self.source) } else { None }
     }
 
     /// Moves an unauthenticated connection to a slot in which it may idle, unless it has one. Returns false if it gets none.
-    pub(super) fn try_make_spare(&self, place: &mut Place) -> bool {
-        if !self.known.spares.contains(place) {
+    pub(super) fn try_make_spare(&self, slot: &mut Slot) -> bool {
+        if !self.known.spares.contains(slot) {
             let Some(spare) = self.take_spare() else { return false };
-            *place = spare;
+            *slot = spare;
         }
         true
     }

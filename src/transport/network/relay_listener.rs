@@ -15,7 +15,7 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use aspen_access::connection_limit::{ACCEPT_RETRY_MS, ConnectionLimit, Place, Source};
+use aspen_access::connection_limit::{ACCEPT_RETRY_MS, ConnectionLimit, Slot, Source};
 use aspen_access::log_throttle::LogThrottle;
 use aspen_access::open_files::RELAY_ARRIVALS_MAX_COUNT;
 use bytes::Bytes;
@@ -93,7 +93,7 @@ async fn serve_until_admitted(
     stream: TcpStream,
     service: RelayService,
     metrics: Arc<RelayMetrics>,
-    slot: Place,
+    slot: Slot,
 ) {
     let tether = match Tether::to(&stream) {
         Ok(tether) => tether,

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use aspen_access::connection_limit::{Place, Source};
+use aspen_access::connection_limit::{Slot, Source};
 use aspen_access::log_throttle::LogThrottle;
 use aspen_model::{NodeId, PublicKey};
 use futures::future::BoxFuture;
@@ -147,7 +147,7 @@ impl Server {
     }
 
     /// Serves one connection, which keeps its slot among the handshakes until it is admitted.
-    async fn serve(self: Arc<Self>, incoming: Incoming, source: Source, slot: Place) {
+    async fn serve(self: Arc<Self>, incoming: Incoming, source: Source, slot: Slot) {
         let handlers = &self.handlers;
         let began = Instant::now();
         let Some(connection) = self.shake_hands(incoming, source).await else { return };
@@ -197,7 +197,7 @@ impl Server {
         &self,
         connection: Connection,
         source: Source,
-        slot: Place,
+        slot: Slot,
         began: Instant,
     ) -> Option<Connection> {
         if self.dialer.guard().is_replaced() {
@@ -212,7 +212,7 @@ impl Server {
     }
 
     /// Serves a caller that must prove the cluster secret, and keeps its slot among the handshakes until it has.
-    async fn serve_by_name(&self, connection: &Connection, source: Source, slot: Place) {
+    async fn serve_by_name(&self, connection: &Connection, source: Source, slot: Slot) {
         let names = self.names.borrow().clone();
         match names {
             Some(names) if names.serve(connection, slot).await => return self.gate.note_admitted(source),
@@ -227,7 +227,7 @@ impl Server {
         &self,
         connection: &Connection,
         source: Source,
-        slot: Place,
+        slot: Slot,
         tunnels: Option<&Tunnels>,
     ) {
         let Some(tunnels) = tunnels else { return };
@@ -243,7 +243,7 @@ impl Server {
     }
 
     /// Applies the rate limit to a connection. Returns the connection and its slot if it may begin its handshake.
-    fn let_enter(&self, incoming: Incoming, source: Source) -> Option<(Incoming, Place)> {
+    fn let_enter(&self, incoming: Incoming, source: Source) -> Option<(Incoming, Slot)> {
         let (addr, is_proven) = (incoming.remote_addr(), incoming.remote_addr_validated());
         let now = Instant::now();
         match self.gate.knock(source, is_proven, now, || self.is_known_at(&addr)) {

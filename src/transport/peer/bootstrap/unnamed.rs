@@ -5,7 +5,7 @@ use std::net::UdpSocket;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use aspen_access::connection_limit::Place;
+use aspen_access::connection_limit::Slot;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use iroh::endpoint::{Incoming, VarInt};
@@ -64,7 +64,7 @@ async fn accept(endpoint: &NodeEndpoint, names: &watch::Receiver<Option<Arc<Name
     let config = iroh.create_server_config_builder(accepted_alpns());
     let config = Arc::new(config.set_transport_config(quic_of_unknown(timeouts, &reach.relay)).build());
     let limit = RateLimit::new();
-    let serve = async |incoming: Incoming, slot: Place| {
+    let serve = async |incoming: Incoming, slot: Slot| {
         let (source, is_proven) = (source_of(&incoming.remote_addr()), incoming.remote_addr_validated());
         let handshake = async { incoming.accept_with(config.clone()).ok()?.await.ok() };
         let names = names.borrow().clone();

@@ -24,7 +24,7 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 pub(super) use aspen_access::connection_limit::Source;
-use aspen_access::connection_limit::{ConnectionLimit, Place};
+use aspen_access::connection_limit::{ConnectionLimit, Slot};
 pub(super) use aspen_access::log_throttle::LogThrottle;
 use iroh::endpoint::IncomingAddr;
 
@@ -74,7 +74,7 @@ pub(crate) fn source_of(addr: &IncomingAddr) -> Source {
 #[derive(Debug)]
 pub(crate) enum Entry {
     /// The handshake may proceed while this slot is held.
-    Granted(Place),
+    Granted(Slot),
     /// The caller must first validate its address, by answering a QUIC Retry packet.
     Unproven,
     /// Too many unauthenticated callers came from this source, or from all sources together.
@@ -261,7 +261,7 @@ mod tests {
         sources: impl Iterator<Item = u32>,
         is_proven: bool,
         is_known: bool,
-    ) -> Vec<Place> {
+    ) -> Vec<Slot> {
         let granted = sources.map_while(|number| {
             match gate.knock(source(number), is_proven, Instant::now(), || is_known) {
                 Entry::Granted(slot) => Some(slot),
