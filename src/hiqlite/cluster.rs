@@ -28,7 +28,7 @@ use crate::raft_metrics::View;
 const PROMOTION_LAG_MAX_ENTRIES: u64 = 1_000;
 
 /// Whether an embedded node may bootstrap its cluster.
-pub enum Founding {
+pub enum BootstrapPolicy {
     /// The node bootstraps the cluster when `init` sends this notification.
     OnInit(Arc<Notify>),
     /// The node never bootstraps a cluster. The string says why.
@@ -39,14 +39,14 @@ pub enum Founding {
 pub struct HiqliteCluster {
     link: Arc<Link>,
     management: Management,
-    founding: Founding,
+    bootstrap_policy: BootstrapPolicy,
 }
 
 impl HiqliteCluster {
     /// Creates a controller that reads the cluster's state through `link` and changes it through
     /// `management`.
-    pub fn new(link: Arc<Link>, management: Management, founding: Founding) -> Self {
-        Self { link, management, founding }
+    pub fn new(link: Arc<Link>, management: Management, bootstrap_policy: BootstrapPolicy) -> Self {
+        Self { link, management, bootstrap_policy }
     }
 
     fn view(&self) -> Result<View, ClusterError> {
@@ -252,11 +252,11 @@ impl ClusterController for HiqliteCluster {
         if let Ok(view) = self.link.view() {
             return Err(ClusterError::AlreadyInitialized { node_id: view.node_id() });
         }
-        match &self.founding {
-            Founding::Never(waits_for) => {
+        match &self.bootstrap_policy {
+            BootstrapPolicy::Never(waits_for) => {
                 return Err(ClusterError::MakesNoCluster { waits_for: waits_for.clone() });
             }
-            Founding::OnInit(bootstrap_requested) => bootstrap_requested.notify_one(),
+            BootstrapPolicy::OnInit(bootstrap_requested) => bootstrap_requested.notify_one(),
         }
         let timeout = Duration::from_millis(limits::MEMBERSHIP_TIMEOUT_MS);
         let deadline = Instant::now() + timeout;

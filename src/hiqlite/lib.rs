@@ -28,7 +28,7 @@ pub mod ticket;
 
 pub use self::connection::{Link, REFRESH_TIMEOUT_MS, Stage};
 pub use self::raft_metrics::{QUORUM_LOST_AFTER_MS, View};
-pub use cluster::{Founding, HiqliteCluster};
+pub use cluster::{BootstrapPolicy, HiqliteCluster};
 pub use management::{CallError, Management, PING_TIMEOUT_MS};
 pub use member::{MemberError, Membership};
 pub use store::HiqliteStore;

@@ -11,7 +11,7 @@ use aspen_access::AccessList;
 use aspen_api::{ApiState, ClientPort, PeerError, PeerExchange};
 use aspen_hiqlite::ticket::Ticket;
 use aspen_hiqlite::{
-    BACKEND, CallError, Founding, HiqliteCluster, HiqliteStore, Link, Management, Membership,
+    BACKEND, BootstrapPolicy, CallError, HiqliteCluster, HiqliteStore, Link, Management, Membership,
     PING_TIMEOUT_MS, QUORUM_LOST_AFTER_MS, REFRESH_TIMEOUT_MS, Stage, View,
 };
 use aspen_model::json::KnownPeer;
@@ -108,13 +108,13 @@ pub(super) async fn run(
     let http_stop = tasks_stop.child_token();
     let tasks = Tasks { supervision: &supervision, stop: &tasks_stop, http_stop: &http_stop };
     let node_id = config.node_id.unwrap_or(NodeId(1));
-    let (link, founding, ticket) = match config.hiqlite.mode {
+    let (link, policy, ticket) = match config.hiqlite.mode {
         HiqliteMode::Embedded => {
             let HiqliteConfig { raft_addr, api_addr, .. } = config.hiqlite;
             let ticket = Ticket { node_id, raft_addr, api_addr };
             let membership =
                 Membership::open(&home, ticket).map_err(|error| NodeError::Hiqlite(error.to_string()))?;
-            let (founding, may_bootstrap) = founding(&config, node_id, &membership);
+            let (policy, may_bootstrap) = bootstrap_policy(&config, node_id, &membership);
             let link = Arc::new(Link::new(node_id, true, first_stage(&config, node_id, &membership)));
             let secret_raft = config.read_hiqlite_secret_raft()?.expose().to_owned();
             let raft = raft_config(config.network_profile);
@@ -122,7 +122,7 @@ pub(super) async fn run(
             let task =
                 embedded(settings, link.clone(), membership, ticket, may_bootstrap, tasks_stop.clone());
             supervision.run(Task::vital("hiqlite", task));
-            (link, founding, ticket.to_string())
+            (link, policy, ticket.to_string())
         }
         HiqliteMode::Remote => {
             let reason = "the Hiqlite cluster has not been reached yet".to_owned();
@@ -133,12 +133,12 @@ pub(super) async fn run(
             let waits_for =
                 "it is only a client of a Hiqlite cluster, which that cluster's own nodes bootstrap"
                     .to_owned();
-            (link, Founding::Never(waits_for), CLIENT_TICKET.to_owned())
+            (link, BootstrapPolicy::Never(waits_for), CLIENT_TICKET.to_owned())
         }
     };
     data_dir.write_endpoint_file(&ticket)?;
 
-    let cluster = Arc::new(HiqliteCluster::new(link.clone(), management, founding));
+    let cluster = Arc::new(HiqliteCluster::new(link.clone(), management, policy));
     tasks.keep_fallible("activity", &metrics, |metrics| async move { metrics.keep_sampling(|| 0).await });
     let state = ApiState {
         kv: Arc::new(HiqliteStore::new(link.clone())),
@@ -240,16 +240,20 @@ fn refuse_other_backend(dir: &Path, home: &Path, mode: HiqliteMode) -> Result<()
 }
 
 /// Returns whether the node may bootstrap a cluster, and the notification that lets its Hiqlite task start.
-fn founding(config: &Config, node_id: NodeId, membership: &Membership) -> (Founding, Option<Arc<Notify>>) {
+fn bootstrap_policy(
+    config: &Config,
+    node_id: NodeId,
+    membership: &Membership,
+) -> (BootstrapPolicy, Option<Arc<Notify>>) {
     if node_id != NodeId(1) {
         let waits_for = "Hiqlite bootstraps a cluster on node 1; run `aspen --addr NODE_1_ADDRESS init`, then add this node with its ticket";
-        return (Founding::Never(waits_for.to_owned()), None);
+        return (BootstrapPolicy::Never(waits_for.to_owned()), None);
     }
     let may_bootstrap = Arc::new(Notify::new());
     if bootstraps_now(config, membership) {
         may_bootstrap.notify_one();
     }
-    (Founding::OnInit(may_bootstrap.clone()), Some(may_bootstrap))
+    (BootstrapPolicy::OnInit(may_bootstrap.clone()), Some(may_bootstrap))
 }
 
 /// Whether node 1 starts without waiting for `aspen init`.

@@ -10,7 +10,7 @@ use std::str::FromStr;
 use aspen_client::Address;
 use aspen_membership::application;
 use aspen_membership::bootstrap::by_name::Affiliation;
-use aspen_membership::bootstrap::founding::{FoundingRefusal, FoundingView};
+use aspen_membership::bootstrap::founding::{BootstrapRefusal, BootstrapView};
 use aspen_membership::members::Members;
 use aspen_membership::vouchers::VOUCHERS_MAX_BYTES;
 use aspen_model::{
@@ -123,8 +123,8 @@ pub fn wire_raft(input: &[u8]) -> bool {
         4 => decoded::<ForwardAnswer>(recv).is_some(),
         5 => decoded::<Members>(recv).is_some(),
         6 => decoded::<Numbered<ForwardAnswer>>(recv).is_some(),
-        7 => decoded::<FoundingView>(recv).is_some(),
-        8 => decoded::<Result<(), FoundingRefusal>>(recv).is_some(),
+        7 => decoded::<BootstrapView>(recv).is_some(),
+        8 => decoded::<Result<(), BootstrapRefusal>>(recv).is_some(),
         _ => false,
     }
 }
@@ -392,7 +392,7 @@ pub fn raft_seeds() -> Seeds {
         boot: 7,
         reached: DurablePosition { log: Some(log_id(5)), vote: Some(vote) },
     };
-    let view = FoundingView {
+    let view = BootstrapView {
         founders: None,
         cluster_id: Some(a_cluster()),
         agreed: None,
@@ -425,7 +425,7 @@ pub fn raft_seeds() -> Seeds {
         ("tell-members", seed(0, &[message(&RaftRpcProtocol::ReportMembers(ReportMembers(members)))])),
         ("tell-reached", seed(0, &[message(&RaftRpcProtocol::ReportDurablePosition(reached))])),
         ("founding", answer(7, &view)),
-        ("founding-refused", answer(8, &Err::<(), _>(FoundingRefusal::NotFirst(NodeId(1))))),
+        ("founding-refused", answer(8, &Err::<(), _>(BootstrapRefusal::NotFirst(NodeId(1))))),
     ]
 }
 

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 /// What a node knows about the bootstrap of its cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FoundingView {
+pub struct BootstrapView {
     /// The initial members, if it is one of them.
     pub founders: Option<Founders>,
     /// The cluster that it belongs to.
@@ -27,7 +27,7 @@ pub struct FoundingView {
 
 /// Why a node does not agree to a bootstrap.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
-pub enum FoundingRefusal {
+pub enum BootstrapRefusal {
     /// It has other initial members, or none.
     #[error("its settings name other initial members, or none")]
     OtherFounders,
@@ -53,24 +53,24 @@ pub enum FoundingRefusal {
 /// # Errors
 /// Why it does not.
 pub fn ensure_agrees(
-    own: &FoundingView,
+    own: &BootstrapView,
     own_id: NodeId,
     caller: Option<NodeId>,
     founding: &Founding,
-) -> Result<(), FoundingRefusal> {
+) -> Result<(), BootstrapRefusal> {
     let founders = own.founders.as_ref().filter(|founders| **founders == founding.founders);
-    let first = founders.ok_or(FoundingRefusal::OtherFounders)?.first();
+    let first = founders.ok_or(BootstrapRefusal::OtherFounders)?.first();
     if caller != Some(first) {
-        return Err(FoundingRefusal::NotFirst(first));
+        return Err(BootstrapRefusal::NotFirst(first));
     }
     if own.has_log {
-        return Err(FoundingRefusal::HasLog);
+        return Err(BootstrapRefusal::HasLog);
     }
     if let Some(other) = own.cluster_id.filter(|own| *own != founding.cluster_id) {
-        return Err(FoundingRefusal::OtherCluster(other));
+        return Err(BootstrapRefusal::OtherCluster(other));
     }
     if founding.incarnations.get(&own_id) != Some(&own.incarnation) {
-        return Err(FoundingRefusal::OtherIncarnation);
+        return Err(BootstrapRefusal::OtherIncarnation);
     }
     Ok(())
 }
@@ -82,7 +82,7 @@ pub fn may_vote_without_log(agreed: Option<&Founding>, cluster_id: Option<Cluste
 }
 
 /// The view of each other initial member, or why it has not answered.
-pub type Answers = BTreeMap<NodeId, Result<FoundingView, String>>;
+pub type Answers = BTreeMap<NodeId, Result<BootstrapView, String>>;
 
 /// Whether the answers of the other initial members allow the bootstrap.
 #[derive(Debug, PartialEq, Eq)]
@@ -94,7 +94,7 @@ pub enum Verdict {
 }
 
 /// Whether the first initial member may bootstrap the cluster.
-pub fn verdict(own: &FoundingView, founders: &Founders, answers: &Answers) -> Verdict {
+pub fn verdict(own: &BootstrapView, founders: &Founders, answers: &Answers) -> Verdict {
     // Obstacles that waiting cannot remove are reported first.
     for (node_id, answer) in answers {
         let Ok(theirs) = answer else { continue };
@@ -159,12 +159,12 @@ mod tests {
         Founders::new(named(&ids[0]), ids[1..].iter().map(named))
     }
 
-    fn view(ids: &[u64]) -> FoundingView {
+    fn view(ids: &[u64]) -> BootstrapView {
         let founders = Some(founders(ids));
-        FoundingView { founders, cluster_id: None, agreed: None, has_log: false, incarnation: 1 }
+        BootstrapView { founders, cluster_id: None, agreed: None, has_log: false, incarnation: 1 }
     }
 
-    fn of(own: &FoundingView, answers: &[(u64, Result<FoundingView, String>)]) -> Verdict {
+    fn of(own: &BootstrapView, answers: &[(u64, Result<BootstrapView, String>)]) -> Verdict {
         let answers = answers.iter().map(|(id, answer)| (NodeId(*id), answer.clone())).collect();
         verdict(own, &founders(&[1, 2, 3]), &answers)
     }
@@ -185,7 +185,7 @@ mod tests {
         assert!(waits.contains("initial member 3") && waits.contains("gone"), "{waits}");
         let waits = reason(of(&all, &[(2, gone), (3, Ok(view(&[1, 3])))]));
         assert!(waits.contains("node 3 is configured with") && waits.contains("same peers"), "{waits}");
-        let manual = FoundingView { founders: None, ..all.clone() };
+        let manual = BootstrapView { founders: None, ..all.clone() };
         assert!(
             reason(of(&all, &[(2, Ok(all.clone())), (3, Ok(manual))])).contains("node 3 was not started")
         );
@@ -197,13 +197,13 @@ mod tests {
         let founding =
             Founding { cluster_id, founders: founders(&[1, 2]), incarnations: [(NodeId(2), 1)].into() };
         let agrees =
-            |own: &FoundingView, caller| ensure_agrees(own, NodeId(2), Some(NodeId(caller)), &founding);
+            |own: &BootstrapView, caller| ensure_agrees(own, NodeId(2), Some(NodeId(caller)), &founding);
         assert_eq!(agrees(&own, 1), Ok(()));
-        assert_eq!(agrees(&own, 2), Err(FoundingRefusal::NotFirst(NodeId(1))));
-        assert_eq!(agrees(&FoundingView { has_log: true, ..own.clone() }, 1), Err(FoundingRefusal::HasLog));
+        assert_eq!(agrees(&own, 2), Err(BootstrapRefusal::NotFirst(NodeId(1))));
+        assert_eq!(agrees(&BootstrapView { has_log: true, ..own.clone() }, 1), Err(BootstrapRefusal::HasLog));
         assert_eq!(
-            agrees(&FoundingView { incarnation: 2, ..own }, 1),
-            Err(FoundingRefusal::OtherIncarnation)
+            agrees(&BootstrapView { incarnation: 2, ..own }, 1),
+            Err(BootstrapRefusal::OtherIncarnation)
         );
         assert!(may_vote_without_log(Some(&founding), Some(cluster_id)));
         assert!(!may_vote_without_log(Some(&founding), Some(ClusterId::random())));
@@ -213,7 +213,7 @@ mod tests {
     #[test]
     fn nothing_is_bootstrapped_if_a_node_has_a_log() {
         let (all, cluster_id) = (view(&[1, 2, 3]), Some(ClusterId::random()));
-        let old = FoundingView { has_log: true, cluster_id, agreed: cluster_id, ..all.clone() };
+        let old = BootstrapView { has_log: true, cluster_id, agreed: cluster_id, ..all.clone() };
         assert!(reason(of(&old, &[])).contains("this node already has a log"));
         let waits = reason(of(&all, &[(2, Err("gone".to_owned())), (3, Ok(old))]));
         assert!(waits.contains("node 3 already belongs to cluster") && waits.contains("--join"), "{waits}");
@@ -222,11 +222,11 @@ mod tests {
     #[test]
     fn the_id_that_was_agreed_to_is_kept_and_that_of_a_foreign_cluster_is_not() {
         let (all, id, other) = (view(&[1, 2, 3]), ClusterId::random(), ClusterId::random());
-        let began = FoundingView { cluster_id: Some(id), agreed: Some(id), ..all.clone() };
+        let began = BootstrapView { cluster_id: Some(id), agreed: Some(id), ..all.clone() };
         assert_eq!(of(&all, &[(2, Ok(all.clone())), (3, Ok(began.clone()))]), Verdict::Ready(Some(id)));
-        let foreign = FoundingView { cluster_id: Some(other), ..all.clone() };
+        let foreign = BootstrapView { cluster_id: Some(other), ..all.clone() };
         assert!(reason(of(&all, &[(2, Ok(foreign)), (3, Ok(all.clone()))])).contains(&other.to_string()));
-        let others = FoundingView { cluster_id: Some(other), agreed: Some(other), ..all.clone() };
+        let others = BootstrapView { cluster_id: Some(other), agreed: Some(other), ..all.clone() };
         assert!(
             reason(of(&began, &[(2, Ok(others)), (3, Ok(all.clone()))])).contains("empty data directory")
         );

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::application::{Answer, Application, Decision};
 use crate::bootstrap::by_name::Polled;
-use crate::bootstrap::founding::{Answers, FoundingView};
+use crate::bootstrap::founding::{Answers, BootstrapView};
 
 /// Refers to one of the join secrets. Only the driver, which does the state machine's I/O, holds their bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -112,7 +112,7 @@ pub enum Event {
     /// Answers [`Action::AskFounders`].
     Viewed {
         /// What this node knows about the bootstrap, read after the other initial members have answered.
-        own: FoundingView,
+        own: BootstrapView,
         /// What each other initial member knows about the bootstrap, or why it has not answered.
         answers: Answers,
         /// A random ID for a new cluster.
@@ -204,7 +204,7 @@ pub enum Record {
     /// The public key that has answered at each host name. [`assign`](super::names::assign) merges them into the stored ones.
     Names(Keys),
     /// This node's own agreement to a bootstrap.
-    Founding(Founding),
+    Agreement(Founding),
     /// A newly assigned node ID with its ticket. The node switches to that ID at its next start.
     Admission(Admission),
     /// The members of an admission, as peers of the running node. It fails if they contradict the known ones.

@@ -11,7 +11,7 @@
 use aspen_model::{ClusterId, Founders, Founding, NodeId};
 
 use super::{Action, Context, Event, Level, Observation, Record};
-use crate::bootstrap::founding::{Answers, FoundingView, Verdict, verdict};
+use crate::bootstrap::founding::{Answers, BootstrapView, Verdict, verdict};
 
 /// An initial member without a log.
 pub(super) struct Founder {
@@ -73,7 +73,7 @@ impl Founder {
         &mut self,
         cx: &mut Context,
         node: &Observation,
-        own: &FoundingView,
+        own: &BootstrapView,
         answers: &Answers,
         fresh: ClusterId,
     ) -> Stage {
@@ -96,7 +96,7 @@ impl Founder {
         let cluster_id = taken.or(before.map(|before| before.cluster_id)).unwrap_or(fresh);
         let founding = Founding { cluster_id, founders, incarnations };
         // This node stores its own agreement first, so that it proposes the same bootstrap again after a crash.
-        cx.act(Action::Store(Record::Founding(founding.clone())));
+        cx.act(Action::Store(Record::Agreement(founding.clone())));
         propose(cx, founding, self.others(node))
     }
 

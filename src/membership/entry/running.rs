@@ -80,7 +80,7 @@ impl Running {
             Event::Viewed { .. }
             | Event::Agreed(_)
             | Event::Bootstrapped(_)
-            | Event::NotStored(Record::Founding(_), _) => {
+            | Event::NotStored(Record::Agreement(_), _) => {
                 if let Some((founder, node)) = self.founder.as_mut().zip(self.node.as_ref()) {
                     founder.step(cx, node, event);
                 }

@@ -11,7 +11,7 @@ use super::repair::REPAIRS_MAX_COUNT;
 use super::*;
 use crate::application::{Answer, Application, Cause, Decision, Held};
 use crate::bootstrap::by_name::Reached;
-use crate::bootstrap::founding::FoundingView;
+use crate::bootstrap::founding::BootstrapView;
 use crate::lineage::participation::tests::entry as log_id;
 
 const NAMES: [&str; 3] = ["a:1", "b:1", "c:1"];
@@ -324,10 +324,10 @@ fn the_first_initial_member_agrees_itself_and_bootstraps_once_the_others_have() 
     let actions =
         entry.step(START, Event::Observed(Box::new(Observation { directory, ..Observation::default() })));
     assert!(actions.contains(&Action::AskFounders(vec![NodeId(2)])) && entry.state() == State::Bootstrapping);
-    let own = FoundingView { founders, cluster_id: None, agreed: None, has_log: false, incarnation: 1 };
+    let own = BootstrapView { founders, cluster_id: None, agreed: None, has_log: false, incarnation: 1 };
     let actions =
         entry.step(START, Event::Viewed { answers: [(NodeId(2), Ok(own.clone()))].into(), own, fresh });
-    assert!(matches!(actions[..], [Action::Store(Record::Founding(_)), Action::Propose(NodeId(2), _)]));
+    assert!(matches!(actions[..], [Action::Store(Record::Agreement(_)), Action::Propose(NodeId(2), _)]));
     let actions = entry.step(START, Event::Agreed(Ok(())));
     assert!(matches!(&actions[..], [Action::Bootstrap(founding)] if founding.cluster_id == fresh));
 }

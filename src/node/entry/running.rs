@@ -101,7 +101,7 @@ impl Running {
     ) -> Result<(), NodeError> {
         let metadata = self.tickets.metadata.clone();
         match record {
-            Record::Founding(founding) => blocking(move || metadata.agree_to(&founding)).await?,
+            Record::Agreement(founding) => blocking(move || metadata.agree_to(&founding)).await?,
             Record::Roster(roster) => {
                 blocking(move || metadata.change_roster(|stored| *stored = roster)).await?;
             }
@@ -143,7 +143,7 @@ impl Running {
             .map(|node_id| async move { (node_id, self.bootstrap.ask_bootstrap(node_id).await) });
         let answers = join_all(asked).await.into_iter().collect();
         Event::Viewed {
-            own: self.bootstrap.founding_view(&self.raft).await,
+            own: self.bootstrap.bootstrap_view(&self.raft).await,
             answers,
             fresh: ClusterId::random(),
         }

@@ -4,7 +4,7 @@
 //! An application reaches the leader only if this member knows the applicant's key or ticket.
 
 use aspen_membership::application::{Answer, ApplyCall, Decision};
-use aspen_membership::bootstrap::founding::{FoundingRefusal, FoundingView, ensure_agrees};
+use aspen_membership::bootstrap::founding::{BootstrapRefusal, BootstrapView, ensure_agrees};
 use aspen_model::{ClusterId, Founders, Founding, JoinRefusal, NodeId, PublicKey};
 use aspen_raft::RaftHandle;
 use aspen_raft::consensus::observe;
@@ -16,12 +16,12 @@ use super::facts::has_log;
 use crate::Services;
 
 /// What this node knows about the bootstrap of its cluster. `founders` are the initial members, if this node is one of them.
-pub async fn founding_view(
+pub async fn bootstrap_view(
     raft: &RaftHandle,
     metadata: &Metadata,
     founders: Option<Founders>,
-) -> FoundingView {
-    FoundingView {
+) -> BootstrapView {
+    BootstrapView {
         founders,
         cluster_id: metadata.cluster_id(),
         agreed: metadata.founding().map(|founding| founding.cluster_id),
@@ -35,15 +35,15 @@ pub async fn founding_view(
 /// # Errors
 /// The reason why this node refuses, or could not store its agreement.
 pub async fn agree(
-    own: &FoundingView,
+    own: &BootstrapView,
     metadata: Metadata,
     caller: Option<NodeId>,
     founding: Founding,
-) -> Result<(), FoundingRefusal> {
+) -> Result<(), BootstrapRefusal> {
     ensure_agrees(own, metadata.node_id(), caller, &founding)?;
     let agreed = runtime::blocking(move || metadata.agree_to(&founding)).await;
-    let agreed = agreed.map_err(|error| FoundingRefusal::NotNoted(error.to_string()))?;
-    agreed.map_err(|error| FoundingRefusal::NotNoted(error.to_string()))
+    let agreed = agreed.map_err(|error| BootstrapRefusal::NotNoted(error.to_string()))?;
+    agreed.map_err(|error| BootstrapRefusal::NotNoted(error.to_string()))
 }
 
 /// What the transport knows about a machine that calls.

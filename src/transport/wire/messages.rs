@@ -3,7 +3,7 @@
 
 use std::net::SocketAddr;
 
-use aspen_membership::bootstrap::founding::{FoundingRefusal, FoundingView};
+use aspen_membership::bootstrap::founding::{BootstrapRefusal, BootstrapView};
 use aspen_membership::lineage::comparison::{Question, Reply};
 use aspen_membership::lineage::testimony::Testimony;
 use aspen_membership::members::Members;
@@ -183,10 +183,10 @@ pub(crate) enum RaftRpcProtocol {
     #[rpc(tx = mpsc::Sender<Numbered<ForwardAnswer>>, rx = mpsc::Receiver<Numbered<ForwardRequest>>)]
     ForwardMany(ForwardStream),
     /// Asks for the callee's state in a static bootstrap.
-    #[rpc(tx = oneshot::Sender<FoundingView>)]
+    #[rpc(tx = oneshot::Sender<BootstrapView>)]
     AskBootstrap(AskBootstrap),
     /// Asks the callee to agree to a static bootstrap.
-    #[rpc(tx = oneshot::Sender<Result<(), FoundingRefusal>>)]
+    #[rpc(tx = oneshot::Sender<Result<(), BootstrapRefusal>>)]
     AgreeToBootstrap(AgreeToBootstrap),
     /// Asks the callee to send the membership to a new node. The answer is whether that succeeded.
     #[rpc(tx = oneshot::Sender<bool>)]

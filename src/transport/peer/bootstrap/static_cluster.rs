@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use aspen_membership::bootstrap::founding::{FoundingRefusal, FoundingView, may_vote_without_log};
+use aspen_membership::bootstrap::founding::{BootstrapRefusal, BootstrapView, may_vote_without_log};
 use aspen_model::{Founders, Founding, NodeId, Peer};
 use aspen_raft::RaftHandle;
 use aspen_raft::consensus::observe;
@@ -32,15 +32,15 @@ impl StaticBootstrap {
     }
 
     /// Returns this node's state in the bootstrap, such as its initial members and whether it has a log.
-    pub async fn founding_view(&self, raft: &RaftHandle) -> FoundingView {
-        answers::founding_view(raft, &self.dialer.endpoint.metadata, self.founders.clone()).await
+    pub async fn bootstrap_view(&self, raft: &RaftHandle) -> BootstrapView {
+        answers::bootstrap_view(raft, &self.dialer.endpoint.metadata, self.founders.clone()).await
     }
 
     /// Asks another node for its state in the bootstrap.
     ///
     /// # Errors
     /// Why there is no answer.
-    pub fn ask_bootstrap(&self, node_id: NodeId) -> BoxFuture<'_, Result<FoundingView, String>> {
+    pub fn ask_bootstrap(&self, node_id: NodeId) -> BoxFuture<'_, Result<BootstrapView, String>> {
         Box::pin(async move {
             self.to_founder(node_id, |client| async move { client.rpc(AskBootstrap).await }).await
         })
@@ -89,8 +89,8 @@ impl StaticBootstrap {
         connection: &Connection,
         raft: &RaftHandle,
         founding: Founding,
-    ) -> Result<(), FoundingRefusal> {
-        let own = self.founding_view(raft).await;
+    ) -> Result<(), BootstrapRefusal> {
+        let own = self.bootstrap_view(raft).await;
         let endpoint = &self.dialer.endpoint;
         let caller = endpoint.book.admitted(&public_key(&connection.remote_id()));
         answers::agree(&own, endpoint.metadata.clone(), caller, founding).await

@@ -140,7 +140,7 @@ impl RpcServer {
                 tx.send(vouchers::issue(&self.dialer.endpoint)).await
             }
             RaftRpcMessage::AskBootstrap(WithChannels { tx, .. }) => {
-                tx.send(self.bootstrap.founding_view(raft).await).await
+                tx.send(self.bootstrap.bootstrap_view(raft).await).await
             }
             RaftRpcMessage::AgreeToBootstrap(WithChannels { inner, tx, .. }) => {
                 tx.send(self.bootstrap.agree_to_bootstrap(connection, raft, inner.0).await).await

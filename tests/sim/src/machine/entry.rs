@@ -167,7 +167,7 @@ impl Driver {
                 self.open_metadata()?
                     .change_roster(|it| *it = Roster { keys, ticket, ..Roster::default() })?;
             }
-            (Record::Founding(founding), Some(node)) => node.metadata.agree_to(&founding)?,
+            (Record::Agreement(founding), Some(node)) => node.metadata.agree_to(&founding)?,
             (Record::Roster(roster), Some(node)) => node.metadata.change_roster(|stored| *stored = roster)?,
             (Record::Peers(admission), Some(node)) => {
                 let mut members = admission.ticket.members.into_iter();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use aspen_membership::application::{Answer, ApplyCall, Decision};
-use aspen_membership::bootstrap::founding::{FoundingRefusal, FoundingView};
+use aspen_membership::bootstrap::founding::{BootstrapRefusal, BootstrapView};
 use aspen_membership::entry::{Found, JoinError};
 use aspen_membership::reconciler::report::NO_DISK_SPACE;
 use aspen_model::{
@@ -66,10 +66,10 @@ impl Network {
     }
 
     /// Asks another initial member for its view.
-    pub async fn ask_founder(&self, own: &Station, to: NodeId) -> Result<FoundingView, String> {
+    pub async fn ask_founder(&self, own: &Station, to: NodeId) -> Result<BootstrapView, String> {
         let (way, limit) = ((own.address, to, Lane::Control), self.0.timeouts.connect);
         let view = self.call(way, "founding", &(), limit, |handlers, ()| {
-            async move { handlers.founding_view().await }.boxed()
+            async move { handlers.bootstrap_view().await }.boxed()
         });
         view.await.map_err(|error| error.to_string())
     }
@@ -80,12 +80,12 @@ impl Network {
             ((own.address, to, Lane::Control), self.0.timeouts.stall, (own.id, founding));
         let answer = self.call(way, "agree", &request, limit, |handlers, (caller, founding)| {
             async move {
-                answers::agree(&handlers.founding_view().await, handlers.metadata, Some(caller), founding)
+                answers::agree(&handlers.bootstrap_view().await, handlers.metadata, Some(caller), founding)
                     .await
             }
             .boxed()
         });
-        let agreed: Result<(), FoundingRefusal> = answer.await.map_err(|error| error.to_string())?;
+        let agreed: Result<(), BootstrapRefusal> = answer.await.map_err(|error| error.to_string())?;
         agreed.map_err(|refusal| refusal.to_string())
     }
 
@@ -130,8 +130,8 @@ impl Network {
 
 impl Handlers {
     /// This node's view of a bootstrap.
-    pub async fn founding_view(&self) -> FoundingView {
-        answers::founding_view(&self.raft, &self.metadata, self.founders.clone()).await
+    pub async fn bootstrap_view(&self) -> BootstrapView {
+        answers::bootstrap_view(&self.raft, &self.metadata, self.founders.clone()).await
     }
 
     fn caller(&self, key: PublicKey) -> Machine {

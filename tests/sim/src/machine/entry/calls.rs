@@ -58,7 +58,7 @@ impl Driver {
                     others.into_iter().map(async |id| (id, network.ask_founder(self.station(), id).await));
                 let answers = join_all(asked).await.into_iter().collect();
                 let fresh = ClusterId(Uuid::from_u128(random()));
-                Event::Viewed { own: self.running().founding_view().await, answers, fresh }
+                Event::Viewed { own: self.running().bootstrap_view().await, answers, fresh }
             }
             Action::Propose(to, founding) => {
                 Event::Agreed(network.propose(self.station(), to, founding).await)
