@@ -222,7 +222,8 @@ impl Reload {
         self.members.borrow().declare(&self.metadata, &self.service.replica);
         let has_new_list =
             ["peers", "bootstrap", "initial_cluster"].iter().any(|name| changed.contains(name));
-        let is_waiting = self.cluster.status().state == NodeState::WaitingForInit && !self.metadata.came_in();
+        let is_waiting =
+            self.cluster.status().state == NodeState::WaitingForInit && !self.metadata.id_was_assigned();
         if has_new_ticket || (has_new_list && is_waiting && loaded.config.declares_members()) {
             self.restart.ask(RELOADED);
         }

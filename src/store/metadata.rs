@@ -74,7 +74,7 @@ const ONCE_MEMBERS: &str = "once_members";
 /// A `Founding`, once the node has agreed to a bootstrap. Must stay stable.
 const FOUNDING: &str = "founding";
 /// `true`, if a cluster has assigned the node ID. Must stay stable.
-const CAME_IN: &str = "came_in";
+const ID_WAS_ASSIGNED: &str = "came_in";
 /// A [`Roster`], if the node has had `initial_cluster`. Must stay stable.
 const ROSTER: &str = "roster";
 
@@ -128,7 +128,7 @@ struct Changing {
     once_members: Vec<PublicKey>,
     recovery: Option<Recovery>,
     founding: Option<Founding>,
-    came_in: bool,
+    id_was_assigned: bool,
     roster: Roster,
     starts: u64,
     boots: Vec<u64>,
@@ -292,7 +292,7 @@ impl Metadata {
             peers,
             recovery: stored.optional(RECOVERY)?,
             founding: stored.optional(FOUNDING)?,
-            came_in: stored.optional(CAME_IN)?.unwrap_or_default(),
+            id_was_assigned: stored.optional(ID_WAS_ASSIGNED)?.unwrap_or_default(),
             roster: stored.optional(ROSTER)?.unwrap_or_default(),
             once_members: stored.optional(ONCE_MEMBERS)?.unwrap_or_default(),
             starts: stored.optional(STARTS)?.unwrap_or_default(),
@@ -324,7 +324,7 @@ impl Metadata {
             !self.once_members().is_empty(),
             self.recovery().is_some(),
             self.founding().is_some(),
-            self.came_in(),
+            self.id_was_assigned(),
             self.roster() != Roster::default(),
             self.starts() > 0,
             !self.boots().is_empty(),
@@ -403,7 +403,7 @@ impl Metadata {
             table.remove(ONCE_MEMBERS)?;
             // The records of how the node joined the lost cluster do not apply to the new cluster.
             table.remove(FOUNDING)?;
-            table.remove(CAME_IN)?;
+            table.remove(ID_WAS_ASSIGNED)?;
             table.remove(ROSTER)?;
             table.remove(PROCESSES)?;
             table.remove(VOUCHERS)?;
@@ -431,8 +431,8 @@ impl Metadata {
     }
 
     /// Whether a cluster has assigned this node's ID. Such a node must never bootstrap a cluster of its own.
-    pub fn came_in(&self) -> bool {
-        self.lock().came_in
+    pub fn id_was_assigned(&self) -> bool {
+        self.lock().id_was_assigned
     }
 
     /// The last bootstrap that this node has agreed to.

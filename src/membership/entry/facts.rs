@@ -61,7 +61,7 @@ pub struct Directory {
     /// Its cluster.
     pub cluster_id: Option<ClusterId>,
     /// Whether a cluster has assigned its ID.
-    pub came_in: bool,
+    pub id_was_assigned: bool,
     /// The nodes that it knows.
     pub peers: Vec<Peer>,
     /// The keys that it has ever known as members.
@@ -79,7 +79,7 @@ pub struct Directory {
 impl Directory {
     /// Whether it neither has a log, nor was admitted to a cluster.
     pub fn is_new(&self, has_log: bool) -> bool {
-        !self.came_in && !has_log
+        !self.id_was_assigned && !has_log
     }
 
     /// The entry of `initial_cluster` that it has recorded for its own key.
@@ -95,7 +95,7 @@ impl Directory {
     }
 
     pub(super) fn has_other_members(&self) -> bool {
-        let is_joining = self.came_in && self.past_members.is_empty();
+        let is_joining = self.id_was_assigned && self.past_members.is_empty();
         self.peers.iter().any(|peer| is_joining || self.past_members.contains(&peer.info.public_key))
     }
 }

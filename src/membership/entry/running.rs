@@ -124,7 +124,7 @@ impl Running {
 
     fn tick(&mut self, cx: &mut Context, node: Observation) {
         let is_first = self.node.is_none();
-        if is_first && node.directory.came_in {
+        if is_first && node.directory.id_was_assigned {
             self.joining.clone_from(&self.applicant.ticket);
         }
         if self.joining.is_some() && node.has_joined {
@@ -163,7 +163,7 @@ impl Running {
             _ if node.is_kept_out || has_cause => State::Applying,
             _ if self.joining.is_some() => State::Joining,
             Observation { has_log: true, .. } => State::Member,
-            _ if node.directory.came_in => State::Joining,
+            _ if node.directory.id_was_assigned => State::Joining,
             _ if self.founder.is_some() => State::Bootstrapping,
             _ => State::Seeking,
         }
@@ -193,7 +193,7 @@ impl Running {
         let cause = application.cause;
         // An initial member may agree to a bootstrap during this round, and then find the new cluster before its first election.
         let may_yet_agree = cause == Cause::Empty && self.founder.is_some() && !self.has_found_cluster;
-        let is_expected = directory.came_in || directory.founding.is_some() || may_yet_agree;
+        let is_expected = directory.id_was_assigned || directory.founding.is_some() || may_yet_agree;
         self.may_be_member = cause == Cause::Disputed
             || application.refused_boot.is_none() && (cause == Cause::NoLeader || is_expected);
         (self.is_calling, self.cause) = (true, cause);

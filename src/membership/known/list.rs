@@ -38,10 +38,10 @@ pub enum Origin {
 
 impl Origin {
     /// The origin that a node's metadata records.
-    pub fn of(cluster_id: Option<ClusterId>, came_in: bool) -> Self {
+    pub fn of(cluster_id: Option<ClusterId>, id_was_assigned: bool) -> Self {
         match cluster_id {
             None => Self::NoCluster,
-            Some(_) if came_in => Self::AssignedId,
+            Some(_) if id_was_assigned => Self::AssignedId,
             Some(_) => Self::OwnId,
         }
     }
@@ -93,9 +93,10 @@ impl KnownNodes {
 
     /// Gives each member's entry in `peers` its current node ID, which changes when a machine rejoins. It drops the entry of a listed
     /// key that was removed, or whose ID is taken: that machine must ask for an ID. If the cluster has assigned this node's ID
-    /// (`came_in`) and the node has seen no membership yet, its stored peers count as the members.
-    fn renumber(&self, peers: &mut Vec<Peer>, came_in: bool) {
-        let was_member = |key: &PublicKey| self.was_member(key) || came_in && self.past_members.is_empty();
+    /// (`id_was_assigned`) and the node has seen no membership yet, its stored peers count as the members.
+    fn renumber(&self, peers: &mut Vec<Peer>, id_was_assigned: bool) {
+        let was_member =
+            |key: &PublicKey| self.was_member(key) || id_was_assigned && self.past_members.is_empty();
         peers.retain_mut(|Peer { node_id, info }| {
             let key = info.public_key;
             let own = (key == self.own.1).then_some(self.own.0);

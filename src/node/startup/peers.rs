@@ -45,7 +45,7 @@ pub(crate) fn apply_peers(
 }
 
 fn origin(metadata: &Metadata) -> Origin {
-    Origin::of(metadata.cluster_id(), metadata.came_in())
+    Origin::of(metadata.cluster_id(), metadata.id_was_assigned())
 }
 
 /// The ID that `peers` lists for a key.
@@ -65,7 +65,9 @@ pub(crate) fn listed_id(config: &Config, key: PublicKey) -> Result<Option<NodeId
 pub(crate) fn check_id(config: &Config, stored: &Metadata) -> Result<(), NodeError> {
     let Some(given) = config.node_id.filter(|given| *given != stored.node_id()) else { return Ok(()) };
     let is_own_entry = |peer: &Peer| (peer.node_id, peer.info.public_key) == (given, stored.public_key());
-    if stored.came_in() || stored.cluster_id().is_some() && config.listed_peers()?.iter().any(is_own_entry) {
+    if stored.id_was_assigned()
+        || stored.cluster_id().is_some() && config.listed_peers()?.iter().any(is_own_entry)
+    {
         return Ok(());
     }
     Err(MetadataError::OtherNode { stored: stored.node_id(), given }.into())
@@ -74,7 +76,7 @@ pub(crate) fn check_id(config: &Config, stored: &Metadata) -> Result<(), NodeErr
 /// Returns the initial members with which this node bootstraps a cluster: those in `peers`, or those that it
 /// found by host name.
 pub(super) fn founders(config: &Config, metadata: &Metadata) -> Result<Option<Founders>, NodeError> {
-    if config.bootstrap != Bootstrap::Static || metadata.came_in() {
+    if config.bootstrap != Bootstrap::Static || metadata.id_was_assigned() {
         return Ok(metadata.roster().founders());
     }
     let own = (metadata.node_id(), metadata.public_key());

@@ -97,7 +97,7 @@ pub(crate) async fn start(
 fn waits_for(Resources { founders, metadata, .. }: &Resources) -> Option<String> {
     match founders {
         Some(founders) => Some(format!("contacting its peers to bootstrap a cluster of nodes {founders}")),
-        None if metadata.came_in() => Some(
+        None if metadata.id_was_assigned() => Some(
             "it was admitted to a cluster with a ticket, and is waiting to be added as a member".to_owned(),
         ),
         None => None,

@@ -19,7 +19,7 @@ pub fn directory(metadata: &Metadata) -> Directory {
         node_id: metadata.is_named().then(|| metadata.node_id()),
         incarnation: metadata.incarnation(),
         cluster_id: metadata.cluster_id(),
-        came_in: metadata.came_in(),
+        id_was_assigned: metadata.id_was_assigned(),
         peers: metadata.peers(),
         past_members: metadata.once_members(),
         founding: metadata.founding(),

@@ -4,7 +4,7 @@ use aspen_model::{ClusterId, NodeId, NodeInfo, Peer};
 
 use super::roster::Roster;
 use super::{
-    CAME_IN, CLUSTER_ID, FOUNDING, INCARNATION, Metadata, MetadataError, NODE_ID, PEERS, ROSTER, put,
+    CLUSTER_ID, FOUNDING, ID_WAS_ASSIGNED, INCARNATION, Metadata, MetadataError, NODE_ID, PEERS, ROSTER, put,
 };
 
 impl Metadata {
@@ -31,7 +31,7 @@ impl Metadata {
             }
             // The bootstrap agreement is removed, because it would let this node vote without a log, as an initial member may.
             table.remove(FOUNDING)?;
-            put(table, CAME_IN, &true)
+            put(table, ID_WAS_ASSIGNED, &true)
         })
     }
 }

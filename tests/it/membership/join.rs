@@ -196,9 +196,9 @@ fn a_ticket_for_one_node_that_two_use_at_once_lets_one_in() {
         rival.spawn();
     }
     let refused = |rival: &Node| rival.log().contains("the ticket is used up");
-    let came_in = |rival: &Node| is_admitted_as(rival, 2);
-    wait_until("each knows", || rivals.iter().all(|rival| refused(rival) || came_in(rival)));
-    assert_eq!(rivals.iter().filter(|rival| came_in(rival)).count(), 1);
+    let has_joined = |rival: &Node| is_admitted_as(rival, 2);
+    wait_until("each knows", || rivals.iter().all(|rival| refused(rival) || has_joined(rival)));
+    assert_eq!(rivals.iter().filter(|rival| has_joined(rival)).count(), 1);
     wait_until("the one votes", || voters(&one) == [1, 2]);
 }
 

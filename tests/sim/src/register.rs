@@ -27,7 +27,7 @@ impl Register {
     /// and then one to which the cluster has assigned it.
     pub fn claim(&mut self, directory: &Metadata, address: Address) -> bool {
         let (id, incarnation, is_assigned) =
-            (directory.node_id(), directory.incarnation(), directory.came_in());
+            (directory.node_id(), directory.incarnation(), directory.id_was_assigned());
         self.release(address);
         let is_others = self.0.get(&id).is_some_and(|holder| holder.is_assigned && holder.address.is_some());
         if self.is_taken(id, incarnation) || is_others && !is_assigned {

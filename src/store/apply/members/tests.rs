@@ -76,7 +76,7 @@ fn a_ticket_lets_in_as_many_as_it_was_issued_for_and_each_of_them_once() {
 }
 
 #[test]
-fn a_ticket_that_is_revoked_lets_nobody_in_and_whoever_came_in_stays() {
+fn a_revoked_ticket_admits_no_node_and_those_that_joined_stay() {
     let mut tables = TableWriter::default();
     become_members(&mut tables, 1, &[(1, 1)], &[]);
     for of in [1, 2] {

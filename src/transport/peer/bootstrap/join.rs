@@ -110,12 +110,12 @@ impl JoinServer {
             connection.close(VarInt::from_u32(BUSY), b"too many new nodes at a time: try again");
             return false;
         };
-        let came_in = match self.answer_join(connection, handlers).await {
-            Ok(came_in) => {
+        let has_joined = match self.answer_join(connection, handlers).await {
+            Ok(has_joined) => {
                 // The answer is in flight. The caller closes the connection once it has read it.
                 let limit = Duration::from_millis(WIRE_CONNECT_TIMEOUT_MS);
                 tokio::time::timeout(limit, connection.closed()).await.ok();
-                came_in
+                has_joined
             }
             Err(error) => {
                 tracing::debug!(peer = %connection.remote_id().fmt_short(), "an unknown peer sent no valid join request: {error}");
@@ -123,7 +123,7 @@ impl JoinServer {
             }
         };
         connection.close(VarInt::from_u32(0), b"answered");
-        came_in
+        has_joined
     }
 
     /// Answers a request to join, and returns whether it was accepted.
@@ -152,9 +152,9 @@ impl JoinServer {
                 tracing::warn!(%key, "refused a join request: {error}");
             }
         }
-        let came_in = answer.is_ok();
+        let has_joined = answer.is_ok();
         tx.send(answer).await.map_err(|error| StreamError::Send(error.to_string()))?;
-        Ok(came_in)
+        Ok(has_joined)
     }
 
     async fn join(

@@ -68,9 +68,10 @@ impl Driver {
             .await?;
 
         let (directory, stored) = match self.stored_metadata()? {
-            Some(metadata) => {
-                (Some(facts::directory(&metadata)), metadata.roster().ticket.filter(|_| metadata.came_in()))
-            }
+            Some(metadata) => (
+                Some(facts::directory(&metadata)),
+                metadata.roster().ticket.filter(|_| metadata.id_was_assigned()),
+            ),
             None => (None, None),
         };
         let stored = self.conceal(Secret::Stored, stored.map(|it| serde_json::from_str(&it)).transpose()?);

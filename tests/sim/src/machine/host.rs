@@ -102,7 +102,7 @@ impl Host {
     /// Puts its list into the known nodes, and returns the keys that must be disconnected.
     pub(super) fn apply_list(&self, known: &mut KnownNodes, metadata: &Metadata) -> Vec<PublicKey> {
         let Settings { peers, declares_members, .. } = self.settings();
-        let origin = Origin::of(metadata.cluster_id(), metadata.came_in());
+        let origin = Origin::of(metadata.cluster_id(), metadata.id_was_assigned());
         known.apply_list(PeerList { peers, declares_members }, origin).replaced
     }
 
@@ -114,7 +114,7 @@ impl Host {
     /// The initial members, if its node is one of them.
     pub(super) fn founders(&self, metadata: &Metadata) -> Option<Founders> {
         let peers = self.config.borrow().peers.clone();
-        if peers.is_empty() || metadata.came_in() {
+        if peers.is_empty() || metadata.id_was_assigned() {
             return metadata.roster().founders();
         }
         let listed = peers.into_iter().map(|peer| (peer.node_id, peer.info.public_key));

@@ -89,8 +89,11 @@ impl Machine {
 
     /// Brings the process onto the network, with the nodes that the last one knew.
     fn connect(&self, life: u64, metadata: &Metadata) -> anyhow::Result<Arc<Station>> {
-        let (id, world, origin) =
-            (metadata.node_id(), &self.site.world, Origin::of(metadata.cluster_id(), metadata.came_in()));
+        let (id, world, origin) = (
+            metadata.node_id(),
+            &self.site.world,
+            Origin::of(metadata.cluster_id(), metadata.id_was_assigned()),
+        );
         let (peers, past_members) = match self.host {
             Some(_) => (metadata.peers(), metadata.once_members()),
             None => lock(&self.state).known.clone(),
