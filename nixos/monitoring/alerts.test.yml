@@ -373,7 +373,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="AspenOpenFilesRunOut"}', value: 1}
 
-  - name: strangers flood the port
+  - name: unauthenticated peers flood the port
     interval: 1m
     input_series:
       - {series: 'aspen_transport_strangers_refused_total{job="aspen", instance="a"}', values: 0+500x10}

@@ -165,7 +165,7 @@ pub const BACKUP_PIECE_TIMEOUT_MS: u64 = 150_000;
 pub const STREAM_IDLE_MS: u64 = 5_000;
 
 /// Pause between two rounds in which a node asks the members who else belongs to the cluster. A node that was
-/// away admits a new leader within about an election timeout, and strangers cause no more load than that.
+/// away admits a new leader within about an election timeout, and unknown peers cause no more load than that.
 pub const VOUCHING_INTERVAL_MS: u64 = 1_000;
 
 /// Time that a stopping node gives to requests in work, and to each of its parts.

@@ -128,9 +128,9 @@ fn a_node_is_shown_and_operated() {
     assert_parts(&set, &["the log filter of node 1 is now aspen=debug (was "]);
     let bundle: Json = serde_json::from_str(&says(&node, &["node", "support-bundle", "1"])).unwrap();
     assert!(bundle.is_object(), "{bundle}");
-    let stranger = aspen(&node, &["node", "show", "7"]);
-    assert_eq!(stranger.status.code(), Some(REFUSED), "{stranger:?}");
-    assert_parts(&String::from_utf8_lossy(&stranger.stderr), &["node 7"]);
+    let unknown = aspen(&node, &["node", "show", "7"]);
+    assert_eq!(unknown.status.code(), Some(REFUSED), "{unknown:?}");
+    assert_parts(&String::from_utf8_lossy(&unknown.stderr), &["node 7"]);
 }
 
 #[test]

@@ -10,7 +10,7 @@ use futures::StreamExt;
 use openraft::raft::{AppendError, AppendResult};
 use openraft::{EntryPayload, ServerState};
 
-use crate::support::by_hand::{append, blanks, membership_entry, strange, urgent_vote};
+use crate::support::by_hand::{append, blanks, fake_id, membership_entry, urgent_vote};
 use crate::support::faults::{Failure, Fate};
 use crate::support::rpc::{Message, RpcKind};
 use crate::support::storage::Storage;
@@ -46,7 +46,7 @@ async fn follower(storage: Storage, terms: &[u64], commit: Option<u64>) -> Aspen
     let mut router = AspenRouter::new(storage);
     router.add_node(1).await;
     if !terms.is_empty() {
-        let commit = commit.map(|at| strange(terms[usize::try_from(at).unwrap()], at));
+        let commit = commit.map(|at| fake_id(terms[usize::try_from(at).unwrap()], at));
         let filled = router.raft(1).append_entries(append(None, blanks(0, terms), commit)).await.unwrap();
         assert!(filled.is_ok());
         router.wait(1).applied_index(commit.map(|log_id| log_id.index), "the commit").await.unwrap();
@@ -80,38 +80,38 @@ async fn an_empty_log_takes_entries_from_the_very_beginning(storage: Storage) {
 /// A message that arrives twice leaves the log as it is, even where it ends before the log does.
 async fn entries_that_are_there_already_change_nothing(storage: Storage) {
     let router = follower(storage, &[1, 1, 1, 1], Some(0)).await;
-    assert!(feed(&router, Some(strange(1, 0)), 1, &[1, 1, 1]).await.is_ok());
-    assert!(feed(&router, Some(strange(1, 0)), 1, &[1]).await.is_ok());
+    assert!(feed(&router, Some(fake_id(1, 0)), 1, &[1, 1, 1]).await.is_ok());
+    assert!(feed(&router, Some(fake_id(1, 0)), 1, &[1]).await.is_ok());
     assert_eq!(terms(&router).await, [1, 1, 1, 1]);
 }
 
 /// Conflict, case 1: the previous entry is committed, so it matches, and so does what follows it.
 async fn case_1_a_previous_entry_below_the_commit_matches_and_nothing_is_cut(storage: Storage) {
     let router = follower(storage, &[0, 1, 1, 1, 1], Some(2)).await;
-    assert!(feed(&router, Some(strange(1, 1)), 2, &[1]).await.is_ok());
+    assert!(feed(&router, Some(fake_id(1, 1)), 2, &[1]).await.is_ok());
     assert_eq!(terms(&router).await, [0, 1, 1, 1, 1]);
 }
 
 /// Conflict, case 2: the previous entry is the last committed one, and what is behind it differs.
 async fn case_2_an_entry_that_differs_right_behind_the_commit_replaces_the_rest(storage: Storage) {
     let router = follower(storage, &[0, 1, 1, 1, 1], Some(2)).await;
-    assert!(feed(&router, Some(strange(1, 2)), 3, &[2]).await.is_ok());
+    assert!(feed(&router, Some(fake_id(1, 2)), 3, &[2]).await.is_ok());
     assert_eq!(terms(&router).await, [0, 1, 1, 2]);
 }
 
 /// Conflict, case 3: the previous entry is there with another term, so that it and the rest are cut.
 async fn case_3_a_previous_entry_of_another_term_is_refused_and_the_log_cut_before_it(storage: Storage) {
     let router = follower(storage, &[0, 1, 1, 2, 2], Some(2)).await;
-    assert!(matches!(feed(&router, Some(strange(3, 3)), 4, &[3]).await, Err(AppendError::Conflict { .. })));
+    assert!(matches!(feed(&router, Some(fake_id(3, 3)), 4, &[3]).await, Err(AppendError::Conflict { .. })));
     assert_eq!(terms(&router).await, [0, 1, 1]);
-    assert!(feed(&router, Some(strange(1, 2)), 3, &[3, 3]).await.is_ok());
+    assert!(feed(&router, Some(fake_id(1, 2)), 3, &[3, 3]).await.is_ok());
     assert_eq!(terms(&router).await, [0, 1, 1, 3, 3]);
 }
 
 /// Conflict, case 4: the previous entry matches behind the commit, and an entry after it differs.
 async fn case_4_entries_behind_a_matching_one_replace_those_that_differ(storage: Storage) {
     let router = follower(storage, &[0, 1, 1, 2, 2, 2], Some(2)).await;
-    assert!(feed(&router, Some(strange(2, 3)), 4, &[3]).await.is_ok());
+    assert!(feed(&router, Some(fake_id(2, 3)), 4, &[3]).await.is_ok());
     assert_eq!(terms(&router).await, [0, 1, 1, 2, 3]);
 }
 
@@ -119,7 +119,7 @@ async fn case_4_entries_behind_a_matching_one_replace_those_that_differ(storage:
 async fn case_5_a_previous_entry_beyond_the_end_is_refused_and_nothing_changes(storage: Storage) {
     let router = follower(storage, &[0, 1, 1], Some(1)).await;
     assert!(matches!(
-        feed(&router, Some(strange(1, 200)), 201, &[1]).await,
+        feed(&router, Some(fake_id(1, 200)), 201, &[1]).await,
         Err(AppendError::Conflict { .. })
     ));
     assert_eq!(terms(&router).await, [0, 1, 1]);
@@ -128,15 +128,15 @@ async fn case_5_a_previous_entry_beyond_the_end_is_refused_and_nothing_changes(s
 /// A leader learns of a gap from a message without entries: else it would wait for the next write.
 async fn a_conflict_is_reported_without_entries_too(storage: Storage) {
     let router = follower(storage, &[0, 1], Some(0)).await;
-    assert!(matches!(feed(&router, Some(strange(1, 5)), 6, &[]).await, Err(AppendError::Conflict { .. })));
-    assert!(matches!(feed(&router, Some(strange(2, 1)), 2, &[]).await, Err(AppendError::Conflict { .. })));
-    assert!(feed(&router, Some(strange(0, 0)), 1, &[]).await.is_ok());
+    assert!(matches!(feed(&router, Some(fake_id(1, 5)), 6, &[]).await, Err(AppendError::Conflict { .. })));
+    assert!(matches!(feed(&router, Some(fake_id(2, 1)), 2, &[]).await, Err(AppendError::Conflict { .. })));
+    assert!(feed(&router, Some(fake_id(0, 0)), 1, &[]).await.is_ok());
 }
 
 /// A follower follows the leader of a higher term from its first message on.
 async fn a_higher_vote_is_taken_over_with_the_entries(storage: Storage) {
     let router = follower(storage, &[0, 1], Some(0)).await;
-    let mut request = append(Some(strange(1, 1)), blanks(2, &[6]), None);
+    let mut request = append(Some(fake_id(1, 1)), blanks(2, &[6]), None);
     request.vote = Vote::new_committed(6, NodeId(9));
     assert!(router.raft(1).append_entries(request).await.unwrap().is_ok());
     router.wait(1).vote(Vote::new_committed(6, NodeId(9)), "the higher vote").await.unwrap();
@@ -147,7 +147,7 @@ async fn a_higher_vote_is_taken_over_with_the_entries(storage: Storage) {
 /// A leader that was replaced cannot append any more, and is told who replaced it.
 async fn appends_of_a_deposed_leader_are_refused_without_a_trace(storage: Storage) {
     let router = follower(storage, &[0, 1], Some(0)).await;
-    let mut request = append(Some(strange(0, 0)), blanks(1, &[4, 4]), Some(strange(4, 2)));
+    let mut request = append(Some(fake_id(0, 0)), blanks(1, &[4, 4]), Some(fake_id(4, 2)));
     request.vote = Vote::new_committed(4, NodeId(9));
     let refused = router.raft(1).append_entries(request).await.unwrap();
     assert_eq!(refused, Err(AppendError::HigherVote(Vote::new_committed(5, NodeId(9)))));
@@ -162,9 +162,9 @@ async fn a_long_committed_range_is_read_again_shortly_before_it_is_applied(stora
     let router = follower(storage, &[0], Some(0)).await;
     let entry = |index| {
         let payload = EntryPayload::Normal(router.put(format!("key {index}"), vec![7; VALUE_BYTES]));
-        Entry { log_id: strange(1, index), payload }
+        Entry { log_id: fake_id(1, index), payload }
     };
-    let entries = append(Some(strange(0, 0)), (1..=LAST).map(entry).collect(), None);
+    let entries = append(Some(fake_id(0, 0)), (1..=LAST).map(entry).collect(), None);
     router.raft(1).append_entries(entries).await.unwrap().unwrap();
 
     // For each entry, how far it was ahead of the state when it was last read.
@@ -175,7 +175,7 @@ async fn a_long_committed_range_is_read_again_shortly_before_it_is_applied(stora
         let indexes = read.iter().map(|entry| entry.log_id.index);
         seen.lock().unwrap().extend(indexes.map(|index| (index, index.saturating_sub(applied))));
     });
-    let commit = Some(strange(1, LAST));
+    let commit = Some(fake_id(1, LAST));
     router.raft(1).append_entries(append(commit, Vec::new(), commit)).await.unwrap().unwrap();
     router.await_applied(&[1], LAST).await;
 
@@ -188,18 +188,18 @@ async fn a_long_committed_range_is_read_again_shortly_before_it_is_applied(stora
 async fn a_stream_ends_with_its_first_conflict(storage: Storage) {
     let router = follower(storage, &[0], Some(0)).await;
     let requests = [
-        append(Some(strange(0, 0)), blanks(1, &[1]), None),
-        append(Some(strange(1, 1)), blanks(2, &[1]), None),
-        append(Some(strange(1, 7)), blanks(8, &[1]), None),
-        append(Some(strange(1, 8)), blanks(9, &[1]), None),
+        append(Some(fake_id(0, 0)), blanks(1, &[1]), None),
+        append(Some(fake_id(1, 1)), blanks(2, &[1]), None),
+        append(Some(fake_id(1, 7)), blanks(8, &[1]), None),
+        append(Some(fake_id(1, 8)), blanks(9, &[1]), None),
     ];
     let answers = router.raft(1).stream_append(futures::stream::iter(requests));
     let answers: Vec<_> = answers.map(Result::unwrap).collect().await;
     let [first, second, Err(AppendError::Conflict { log_id, .. })] = &answers[..] else {
         panic!("{answers:?}")
     };
-    assert_eq!([first, second], [&Ok(Some(strange(1, 1))), &Ok(Some(strange(1, 2)))]);
-    assert_eq!(*log_id, strange(1, 7));
+    assert_eq!([first, second], [&Ok(Some(fake_id(1, 1))), &Ok(Some(fake_id(1, 2)))]);
+    assert_eq!(*log_id, fake_id(1, 7));
     assert_eq!(terms(&router).await, [0, 1, 1]);
 }
 
@@ -207,13 +207,13 @@ async fn a_stream_ends_with_its_first_conflict(storage: Storage) {
 async fn a_membership_holds_once_appended_and_goes_when_it_is_cut(storage: Storage) {
     let mut router = AspenRouter::new(storage);
     router.add_node(1).await;
-    let entries = vec![membership_entry(strange(1, 0), &[9]), membership_entry(strange(1, 1), &[1, 9])];
-    let first = append(None, entries, Some(strange(1, 0)));
+    let entries = vec![membership_entry(fake_id(1, 0), &[9]), membership_entry(fake_id(1, 1), &[1, 9])];
+    let first = append(None, entries, Some(fake_id(1, 0)));
     assert!(router.raft(1).append_entries(first).await.unwrap().is_ok());
     router.wait(1).voter_ids(ids(&[1, 9]), "the second membership").await.unwrap();
     router.wait(1).state(ServerState::Follower, "a voter").await.unwrap();
 
-    assert!(feed(&router, Some(strange(1, 0)), 1, &[2]).await.is_ok());
+    assert!(feed(&router, Some(fake_id(1, 0)), 1, &[2]).await.is_ok());
     router.wait(1).voter_ids(ids(&[9]), "the first membership again").await.unwrap();
     router.wait(1).state(ServerState::Learner, "no voter any more").await.unwrap();
 }

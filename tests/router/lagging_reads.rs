@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use tokio::time::Instant;
 
-use crate::support::by_hand::{append, blanks, membership_entry, strange};
+use crate::support::by_hand::{append, blanks, fake_id, membership_entry};
 use crate::support::faults::{Failure, Fate, Gate};
 use crate::support::rpc::RpcKind;
 use crate::support::storage::Storage;
@@ -206,7 +206,7 @@ async fn new_member_serves_no_stale_read_before_its_first_state(storage: Storage
     let mut router = AspenRouter::new(storage);
     router.add_node(1).await;
     let member = router.serve(1).await;
-    let last = strange(1, 1);
+    let last = fake_id(1, 1);
     let mut entries = blanks(0, &[1]);
     entries.push(membership_entry(last, &[1, 2, 3]));
     router.raft(1).append_entries(append(None, entries, None)).await.unwrap().unwrap();
@@ -225,7 +225,7 @@ async fn late_initial_member_serves_no_stale_read_before_its_first_state(storage
     let mut router = AspenRouter::new(storage);
     router.add_node(1).await;
     let member = router.serve(1).await;
-    let mut entries = vec![membership_entry(strange(1, 0), &[1, 2, 3])];
+    let mut entries = vec![membership_entry(fake_id(1, 0), &[1, 2, 3])];
     entries.extend(blanks(1, &[1, 1]));
     router.raft(1).append_entries(append(None, entries, None)).await.unwrap().unwrap();
     router.until(1, "it has the entries", |metrics| metrics.last_log_index == Some(2)).await;

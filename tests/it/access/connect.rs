@@ -159,11 +159,11 @@ async fn keys_in_the_settings_come_and_go_with_sighup() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stranger_without_a_whole_hello_is_closed_and_none_of_its_streams_is_served() {
+async fn a_client_without_a_complete_hello_is_closed_and_none_of_its_streams_is_served() {
     let cluster = Cluster::start(1, &[]).await;
     let node = &cluster.nodes[0];
     for hello in [&[100, 1, 2][..], &[0xff; 9], &[2, 0xff, 0xff]] {
-        let (_stranger, connection) = node.dial(SecretKey::generate(), b"aspen/client/1").await;
+        let (_endpoint, connection) = node.dial(SecretKey::generate(), b"aspen/client/1").await;
         let (mut first, mut second) =
             (connection.open_bi().await.unwrap(), connection.open_bi().await.unwrap());
         second.0.write_all(b"GET /livez HTTP/1.1\r\n\r\n").await.unwrap();

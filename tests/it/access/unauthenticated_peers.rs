@@ -1,4 +1,4 @@
-//! Strangers by the thousand: none of them gets in, nothing is left of them, and the cluster goes on.
+//! Unauthenticated peers by the thousand: none of them gets in, nothing is left of them, and the cluster goes on.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -40,7 +40,7 @@ const PACE: Duration = Duration::from_millis(2);
 /// Memory that a node may have taken for them. iroh remembers for a minute whom it had a handshake with.
 const GROWTH_MAX_BYTES: f64 = 64.0 * 1024.0 * 1024.0;
 
-/// How a node turned a stranger away.
+/// How a node rejected an unauthenticated peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum End {
     /// It did not look at it.
@@ -49,7 +49,7 @@ enum End {
     Closed(u64),
 }
 
-async fn stranger(source: u8) -> Endpoint {
+async fn unauthenticated_peer(source: u8) -> Endpoint {
     Endpoint::builder(presets::Minimal)
         .secret_key(SecretKey::generate())
         .relay_mode(RelayMode::Disabled)
@@ -73,7 +73,11 @@ async fn call(endpoint: &Endpoint, node: EndpointAddr, alpn: &[u8]) -> End {
     let half = half.await;
     let ended = tokio::time::timeout(PATIENCE, connection.closed()).await.expect("it is closed in time");
     if let Some((_send, mut recv)) = half {
-        assert_eq!(recv.read_to_end(1024).await.unwrap_or_default(), b"", "a stranger got an answer");
+        assert_eq!(
+            recv.read_to_end(1024).await.unwrap_or_default(),
+            b"",
+            "an unauthenticated peer got an answer"
+        );
     }
     match ended {
         ConnectionError::ApplicationClosed(close) => End::Closed(close.error_code.into_inner()),
@@ -81,24 +85,24 @@ async fn call(endpoint: &Endpoint, node: EndpointAddr, alpn: &[u8]) -> End {
         ConnectionError::TimedOut | ConnectionError::Reset | ConnectionError::ConnectionClosed(_) => {
             End::Unseen
         }
-        other => panic!("a stranger's connection ended otherwise: {other}"),
+        other => panic!("an unauthenticated peer's connection ended otherwise: {other}"),
     }
 }
 
-/// The strangers, each with its connections one after the other.
+/// Lets each unauthenticated peer open its connections one after the other.
 async fn storm(node: &Peer) -> BTreeMap<End, usize> {
-    let mut strangers = Vec::new();
+    let mut peers = Vec::new();
     for source in 1..=SOURCES {
         for _ in 0..KEYS_OF_SOURCE {
-            strangers.push(stranger(source).await);
+            peers.push(unauthenticated_peer(source).await);
         }
     }
-    let (strangers, next) = (Arc::new(strangers), Arc::new(AtomicUsize::new(0)));
+    let (peers, next) = (Arc::new(peers), Arc::new(AtomicUsize::new(0)));
     let pace = Arc::new(Mutex::new(tokio::time::interval(PACE)));
     let id = EndpointId::from_bytes(&node.info.public_key.0).expect("a node's key is valid");
     let addr = EndpointAddr::new(id).with_ip_addr(node.info.addresses[0]);
     let callers = (0..UNDER_WAY).map(|_| {
-        let (strangers, next, pace) = (strangers.clone(), next.clone(), pace.clone());
+        let (peers, next, pace) = (peers.clone(), next.clone(), pace.clone());
         let addr = addr.clone();
         tokio::spawn(async move {
             let mut ends: BTreeMap<End, usize> = BTreeMap::new();
@@ -109,7 +113,7 @@ async fn storm(node: &Peer) -> BTreeMap<End, usize> {
                 }
                 pace.lock().await.tick().await;
                 let alpn = ALPNS[number % ALPNS.len()];
-                let end = call(&strangers[number % strangers.len()], addr.clone(), alpn).await;
+                let end = call(&peers[number % peers.len()], addr.clone(), alpn).await;
                 *ends.entry(end).or_default() += 1;
             }
         })
@@ -120,7 +124,7 @@ async fn storm(node: &Peer) -> BTreeMap<End, usize> {
             *ends.entry(end).or_default() += count;
         }
     }
-    for endpoint in strangers.iter() {
+    for endpoint in peers.iter() {
         // They have said all that they had to say.
         tokio::time::timeout(Duration::from_millis(50), endpoint.close()).await.ok();
     }
@@ -159,7 +163,7 @@ fn open_connections(node: &Node) -> f64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ten_thousand_strangers_get_nothing_leave_nothing_and_stop_nobody() {
+async fn ten_thousand_unauthenticated_peers_get_nothing_leave_nothing_and_stop_nobody() {
     // Without optimization, a busy machine takes longer for 64 handshakes than the election timeout of a LAN.
     let profile = if cfg!(debug_assertions) { "wan" } else { "lan" };
     let three = Cluster::start_with_fixed_memory(3, &["--network-profile", profile]).await;

@@ -39,27 +39,27 @@ fn assert_unreachable(answer: &Answer, parts: &[&str]) {
 fn unknown_key_is_turned_away_logged_once_and_counted() {
     let dir = temporary_directory();
     let known = serving_with_data(1, dir.path());
-    let mut stranger = Node::new(2, dir.path(), &["--peer", &known.endpoint()]);
-    stranger.start();
-    stranger.post_text("/init", "").ok();
+    let mut unknown = Node::new(2, dir.path(), &["--peer", &known.endpoint()]);
+    unknown.start();
+    unknown.post_text("/init", "").ok();
 
     for _ in 0..3 {
         let reason = "neither a member's nor a declared peer's";
-        assert_unreachable(&add_learner(&stranger, &known), &["node 1 could not be reached", reason]);
+        assert_unreachable(&add_learner(&unknown, &known), &["node 1 could not be reached", reason]);
     }
     wait_until("the attempts are counted", || known.figure(REJECTED) >= 3.0);
     let log = known.log();
     let lines: Vec<&str> = log.lines().filter(|line| line.contains(REJECTION_LINE)).collect();
     assert_eq!(lines.len(), 1, "{log}");
-    assert!(lines[0].contains(&stranger.peer().info.public_key.to_string()[..10]), "{log}");
+    assert!(lines[0].contains(&unknown.peer().info.public_key.to_string()[..10]), "{log}");
 
-    assert_eq!((member_ids(&known), member_ids(&stranger)), (vec![1], vec![2]));
+    assert_eq!((member_ids(&known), member_ids(&unknown)), (vec![1], vec![2]));
     assert_data_kept(&known);
-    stranger.put("k", "v");
+    unknown.put("k", "v");
 
     // Declared at runtime, it is let in; nothing has to be started again.
-    declare(&known, &stranger);
-    let answer = add_learner(&stranger, &known);
+    declare(&known, &unknown);
+    let answer = add_learner(&unknown, &known);
     assert_unreachable(&answer, &["cluster"]);
 }
 

@@ -270,9 +270,9 @@ async fn the_builder_of_the_http_client_applies_each_setting() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_iroh_client_reads_writes_and_reports_the_old_errors() {
     let (mut cluster, key_file, ticket) = node_with_client_key().await;
-    let stranger = ClientEndpoint::open(SecretKey::generate(), [&ticket]).await.unwrap();
-    assert!(matches!(stranger.connect(&ticket, None).await, Err(ConnectError::Refused { .. })));
-    stranger.close().await;
+    let unadmitted = ClientEndpoint::open(SecretKey::generate(), [&ticket]).await.unwrap();
+    assert!(matches!(unadmitted.connect(&ticket, None).await, Err(ConnectError::Refused { .. })));
+    unadmitted.close().await;
 
     let secret_key = secret_file::read(&key_file, None).unwrap().to_key().unwrap();
     let endpoint = ClientEndpoint::open(secret_key, [&ticket]).await.unwrap();

@@ -99,11 +99,11 @@ async fn callers_of_0_1_0_are_told_both_versions_and_what_to_do() {
     let declared = ticket_of(&member, free_udp_port()).to_string();
     let mut node = Node::new(1, dir.path(), &["--peer", &declared]);
     node.start();
-    let stranger = SecretKey::generate;
+    let unknown_key = SecretKey::generate;
     for (key, alpn, message, says) in [
         (member, "aspen/raft/1", "0.1.0 hello", ["node 2 runs Aspen", UPGRADE]),
-        (stranger(), "aspen/join/1", "0.1.0 join", ["the new node runs Aspen", UPGRADE]),
-        (stranger(), "aspen/client/1", "0.1.0 client", ["the client was built", "unchanged source"]),
+        (unknown_key(), "aspen/join/1", "0.1.0 join", ["the new node runs Aspen", UPGRADE]),
+        (unknown_key(), "aspen/client/1", "0.1.0 client", ["the client was built", "unchanged source"]),
     ] {
         let (endpoint, connection, _reply) = send(&node, key, alpn, message).await;
         let closed = timeout(PATIENCE, connection.closed()).await.unwrap();

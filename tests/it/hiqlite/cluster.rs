@@ -161,9 +161,9 @@ fn a_client_of_the_cluster_reads_and_writes_and_says_what_is_wrong() {
 
     println!("a wrong secret");
     let wrong = secret(dir.path(), "wrong", "NotTheSecretAtAll").to_str().unwrap().to_owned();
-    let mut stranger =
+    let mut unauthenticated =
         remote(8, dir.path(), &[first.api_addr]).with_env("ASPEN_HIQLITE__SECRET_API_FILE", &wrong);
-    expect_no_quorum(&mut stranger, "rejected the API secret");
+    expect_no_quorum(&mut unauthenticated, "rejected the API secret");
 
     println!("TLS that the cluster does not speak");
     let client = || remote(7, dir.path(), &[first.api_addr]);

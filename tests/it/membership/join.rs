@@ -142,7 +142,7 @@ fn a_ticket_that_is_used_expired_or_of_another_cluster_is_refused_with_the_reaso
     guessed.secret = one_use(&other).parse::<JoinTicket>().expect("a ticket is valid").secret;
     let before = cluster(&one)["last_log_index"].clone();
     assert_turned_away(&mut joining(6, dir.path(), &guessed.to_string()), &["unknown ticket"]);
-    assert_eq!(cluster(&one)["last_log_index"], before, "a stranger's guess costs no entry");
+    assert_eq!(cluster(&one)["last_log_index"], before, "an unauthenticated peer's guess costs no entry");
 
     assert_turned_away(
         &mut joining(7, dir.path(), "nonsense"),

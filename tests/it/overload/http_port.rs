@@ -1,4 +1,4 @@
-//! What strangers can take of an HTTP port, and what is left for others then.
+//! How much of an HTTP port unauthenticated clients can take, and what is then left for others.
 
 use std::convert::Infallible;
 use std::fs::{self, Permissions};

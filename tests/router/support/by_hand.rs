@@ -11,21 +11,21 @@ use openraft::entry::RaftEntry;
 use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
 
 /// The node that pretends to lead where there is no real leader.
-pub const STRANGER: u64 = 9;
+pub const FAKE_LEADER: u64 = 9;
 
 /// The id of an entry that a node proposed as the leader of a term.
 pub fn log_id(term: u64, node: u64, index: u64) -> LogId {
     LogId { leader_id: LeaderIdOf::<TypeConfig> { term, node_id: NodeId(node) }, index }
 }
 
-/// The id of an entry of the stranger's.
-pub fn strange(term: u64, index: u64) -> LogId {
-    log_id(term, STRANGER, index)
+/// The id of an entry of the fake leader.
+pub fn fake_id(term: u64, index: u64) -> LogId {
+    log_id(term, FAKE_LEADER, index)
 }
 
-/// Empty entries of the stranger's: their terms, from the index on.
+/// Empty entries of the fake leader: their terms, from the index on.
 pub fn blanks(from: u64, terms: &[u64]) -> Vec<Entry> {
-    (from..).zip(terms).map(|(index, term)| Entry::new_blank(strange(*term, index))).collect()
+    (from..).zip(terms).map(|(index, term)| Entry::new_blank(fake_id(*term, index))).collect()
 }
 
 /// An entry with a uniform membership.
@@ -34,13 +34,13 @@ pub fn membership_entry(log_id: LogId, voters: &[u64]) -> Entry {
     Entry::new_membership(log_id, Membership::<NodeId, NodeInfo>::new_with_defaults(vec![voters], []))
 }
 
-/// An append from the stranger, as the leader of term 5.
+/// An append from the fake leader in term 5.
 pub fn append(
     prev: Option<LogId>,
     entries: Vec<Entry>,
     commit: Option<LogId>,
 ) -> AppendEntriesRequest<TypeConfig> {
-    let vote = Vote::new_committed(5, NodeId(STRANGER));
+    let vote = Vote::new_committed(5, NodeId(FAKE_LEADER));
     AppendEntriesRequest { vote, prev_log_id: prev, entries, leader_commit: commit }
 }
 

@@ -251,7 +251,7 @@ mod tests {
     }
 
     fn rejected() -> LinkError {
-        LinkError::Rejected { target: PEER, reason: "a stranger".to_owned() }
+        LinkError::Rejected { target: PEER, reason: "an unknown key".to_owned() }
     }
 
     /// Has it failed for so long.

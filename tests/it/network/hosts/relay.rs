@@ -183,8 +183,8 @@ async fn the_relay_admits_members_only() {
     let connections = || relay.figure("aspen_relay_connections");
     eventually("all nodes are at the relay", async || connections() == 3.0).await;
 
-    println!("phase: a stranger and a client come");
-    let reason = refusal(&hosts[2], &url, SecretKey::generate()).expect("a stranger is turned away");
+    println!("phase: an unauthenticated peer and a client connect");
+    let reason = refusal(&hosts[2], &url, SecretKey::generate()).expect("an unknown key is rejected");
     assert!(reason.contains("only a cluster's members, declared peers and clients"), "{reason}");
     assert!(relay.figure("aspen_relay_rejected_total") > 0.0);
     assert!(relay.log().contains("the relay rejected a connection"), "{}", relay.log());
