@@ -47,7 +47,7 @@ pub struct BackupArgs {
     /// Back up the keys as of the start of this second, such as 2026-03-01T12:00:00Z, or 10m for ten minutes ago
     #[arg(long, value_name = "TIME", conflicts_with_all = ["check", "list", "keep", "rev"])]
     pub at: Option<super::moment::Moment>,
-    /// The file format: 4 is compressed, and release 0.1.3 reads only 3 [default: 4 from cluster version 5 on]
+    /// The file format: 4 is compressed, and 3 is not. A restore over HTTP needs 3 [default: 4 from cluster version 5 on]
     #[arg(long, value_name = "NUMBER", value_parser = format(), conflicts_with_all = ["check", "list"])]
     pub format: Option<BackupFormat>,
     /// Encrypt to this age public key; may be repeated
