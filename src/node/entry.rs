@@ -255,12 +255,8 @@ pub(crate) fn ticket_of(
 
 /// Returns the stored ticket with which the cluster assigned this directory its node ID.
 fn stored_ticket(metadata: &Metadata) -> Result<Option<JoinTicket>, NodeError> {
-    Ok(metadata
-        .roster()
-        .ticket
-        .filter(|_| metadata.id_was_assigned())
-        .map(|text| text.parse())
-        .transpose()?)
+    let stored = metadata.roster().ticket.filter(|_| metadata.id_was_assigned());
+    Ok(stored.map(|text| text.parse()).transpose()?)
 }
 
 fn without_secret(ticket: &JoinTicket, secret: Secret) -> Ticket {

@@ -142,10 +142,8 @@ impl Etcd {
         let is_ours = Compare::new(key.clone(), CompareResult::Equal, TargetUnion::ModRevision(written));
         // A key that existed before may hold the lock. Its cleanup is enabled only once `queue` finds another key ahead of it.
         let is_due = entered.prev_kv.is_none();
-        Ok((
-            QueueEntry { key, created },
-            KeyCleanup { etcd: self, leave: delete_if(is_ours), is_due, charge },
-        ))
+        let cleanup = KeyCleanup { etcd: self, leave: delete_if(is_ours), is_due, charge };
+        Ok((QueueEntry { key, created }, cleanup))
     }
 
     async fn await_deletion(&self, key: Bytes, seen: Revision) -> Result<(), Refusal> {
