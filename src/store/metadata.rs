@@ -184,19 +184,7 @@ impl Metadata {
     ///
     /// # Errors
     /// The directory belongs to another key, has a newer format, or is corrupt.
-    pub fn open_unnamed(dir: &Path, public_key: PublicKey) -> Result<Self, MetadataError> {
-        Self::open_unnamed_on(&RealDisk, dir, public_key)
-    }
-
-    /// Like [`Self::open_unnamed`], on the given disk.
-    ///
-    /// # Errors
-    /// Those of [`Self::open_unnamed`].
-    pub fn open_unnamed_on(
-        disk: &dyn Disk,
-        dir: &Path,
-        public_key: PublicKey,
-    ) -> Result<Self, MetadataError> {
+    pub fn open_unnamed(disk: &dyn Disk, dir: &Path, public_key: PublicKey) -> Result<Self, MetadataError> {
         let Self(inner) = open_file(disk, dir, Some((UNNAMED, public_key)))?;
         if inner.public_key != public_key {
             return Err(MetadataError::OtherKey { stored: inner.public_key, given: public_key });

@@ -153,7 +153,7 @@ impl Starting {
 
     /// Opens the metadata, or creates it without an ID.
     fn open(&self) -> Result<Metadata, NodeError> {
-        Ok(Metadata::open_unnamed_on(&*self.disk, self.dir(), self.key)?)
+        Ok(Metadata::open_unnamed(&*self.disk, self.dir(), self.key)?)
     }
 
     pub(super) fn incarnation(&self) -> Result<u64, NodeError> {
@@ -236,7 +236,7 @@ impl Starting {
     }
 
     async fn bind(&self) -> Result<(Arc<NodeEndpoint>, AbortOnDropHandle<()>), NodeError> {
-        let metadata = Metadata::open_unnamed_on(&MemoryDisk::new(METADATA_MAX_BYTES), self.dir(), self.key)?;
+        let metadata = Metadata::open_unnamed(&MemoryDisk::new(METADATA_MAX_BYTES), self.dir(), self.key)?;
         let endpoint = NodeEndpoint::bind(self.for_endpoint.clone(), metadata, self.book.clone()).await?;
         Ok((endpoint.clone(), spawn(unnamed::serve(endpoint, self.servers.subscribe()))))
     }

@@ -155,7 +155,7 @@ fn has_joined(medium: &Medium, data_dir: &DataDir, identity: &Identity) -> Resul
     if !medium.holds(&data_dir.path().join(METADATA_FILE)) {
         return Ok(false);
     }
-    let metadata = Metadata::open_unnamed(data_dir.path(), identity.public_key())?;
+    let metadata = Metadata::open_unnamed(&RealDisk, data_dir.path(), identity.public_key())?;
     Ok(metadata.is_named() && metadata.cluster_id().is_some())
 }
 

@@ -107,7 +107,7 @@ pub fn carry_out<S: DeserializeOwned>(
     let Some(Admission { node_id, incarnation, ticket, host, .. }) = read(&**disk, &moved)? else {
         return Ok(());
     };
-    let metadata = Metadata::open_unnamed_on(&**disk, dir, key)?;
+    let metadata = Metadata::open_unnamed(&**disk, dir, key)?;
     // The empty log is created first, because a missing log counts as data loss once the directory belongs to
     // a cluster.
     if !wal::exists(&**disk, &dir.join(LOG_DIR)).map_err(at(dir))? {
@@ -204,7 +204,7 @@ mod tests {
             carry_out(&disk.mount(), dir, KEY, || Some(cluster_id), |it: Ticket<String>| it.secret)
         };
         let owner =
-            |disk: &SimulatedDisk| Metadata::open_unnamed_on(&*disk.mount(), dir, KEY).unwrap().node_id();
+            |disk: &SimulatedDisk| Metadata::open_unnamed(&*disk.mount(), dir, KEY).unwrap().node_id();
         for operation in 1.. {
             let (disk, mut is_cut) = (SimulatedDisk::new(dir, operation), false);
             disk::replace_file(&*disk.mount(), &dir.join("state.redb.bak"), b"an operator's").unwrap();

@@ -222,14 +222,14 @@ impl Driver {
         }
         Ok(Some(match self.open_metadata() {
             Err(MetadataError::OtherKey { stored, .. }) => {
-                Metadata::open_unnamed_on(&*self.disk, dir(), stored)?
+                Metadata::open_unnamed(&*self.disk, dir(), stored)?
             }
             opened => opened?,
         }))
     }
 
     fn open_metadata(&self) -> Result<Metadata, MetadataError> {
-        Metadata::open_unnamed_on(&*self.disk, dir(), self.host.key)
+        Metadata::open_unnamed(&*self.disk, dir(), self.host.key)
     }
 
     fn open_log(&self) -> anyhow::Result<DiskLog> {
