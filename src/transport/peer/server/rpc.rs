@@ -61,7 +61,8 @@ impl RpcServer {
                     let (server, connection, handlers) = (self.clone(), connection.clone(), handlers.clone());
                     let peer = connection.remote_id().fmt_short().to_string();
                     let is_snapshot = protocol_of(&connection) == ALPN_SNAPSHOT;
-                    streams.spawn(async move {
+                    // Spawning and joining would copy this future of 14 kB many times if it were not boxed.
+                    streams.spawn(Box::pin(async move {
                         let served = if is_snapshot {
                             serve_snapshot_stream(server.check_leader(&connection), send, recv, handlers).await
                         } else {
@@ -70,7 +71,7 @@ impl RpcServer {
                         if let Err(error) = served {
                             tracing::debug!(%peer, "a stream ended: {error}");
                         }
-                    });
+                    }));
                 }
             }
         }
