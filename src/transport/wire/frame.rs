@@ -117,7 +117,8 @@ pub(crate) async fn send_message(send: &mut SendStream, message: impl Serialize)
     let len = postcard::experimental::serialized_size(&message)?;
     check(len as u64, WIRE_MESSAGE_MAX_BYTES)?;
     let mut bytes = Vec::<u8>::with_capacity(LEN_MAX_BYTES + len);
-    bytes.write_length_prefixed(message)?;
+    bytes.write_varint_u64(len as u64)?;
+    postcard::to_io(&message, &mut bytes)?;
     send.write_chunk(bytes.into()).await.map_err(|error| StreamError::Send(error.to_string()))
 }
 
