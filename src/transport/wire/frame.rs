@@ -3,7 +3,7 @@
 //! # Invariants
 //! - Memory for a long message is allocated as its bytes arrive, and never in advance for its announced length.
 //! - A message that has begun to arrive must be complete within `WIRE_REQUEST_READ_TIMEOUT_MS`, or the stream is
-//!   abandoned.
+//!   abandoned. Only [`read_message`] leaves that limit to its caller, because an append may take longer on a slow link.
 
 use std::time::Duration;
 
@@ -110,6 +110,15 @@ pub(crate) async fn read_rest<T: DeserializeOwned>(
     Ok(postcard::from_bytes(&in_time(read_bytes(recv, len)).await?)?)
 }
 
+/// Reads the next message without a timeout, so the caller must end a wait that stalls. Returns `None` if the stream ends first.
+pub(crate) async fn read_message<T: DeserializeOwned>(
+    recv: &mut (impl AsyncRead + Unpin),
+) -> Result<Option<T>, StreamError> {
+    let Some(len) = recv.read_varint_u64().await? else { return Ok(None) };
+    check(len, WIRE_MESSAGE_MAX_BYTES)?;
+    Ok(Some(postcard::from_bytes(&read_bytes(recv, len).await?)?))
+}
+
 /// Writes a message's length, and then the message. The caller must set a timeout, and must not use the stream again if it gives up.
 ///
 /// QUIC takes over the buffer in which the message is encoded, whereas irpc's sender would have it copied once more.
@@ -160,6 +169,24 @@ async fn read_bytes(recv: &mut (impl AsyncRead + Unpin), len: u64) -> Result<Vec
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn messages_are_read_in_order_and_a_truncated_or_oversized_one_is_an_error() {
+        let mut stream = Vec::<u8>::new();
+        stream.write_length_prefixed(7_u64).unwrap();
+        stream.write_length_prefixed(300_u64).unwrap();
+        let mut recv = &stream[..];
+        for expected in [Some(7), Some(300), None] {
+            assert_eq!(read_message::<u64>(&mut recv).await.unwrap(), expected);
+        }
+        let truncated = read_message::<u64>(&mut &stream[..1]).await;
+        assert!(matches!(truncated, Err(StreamError::Truncated)));
+
+        let mut oversized = Vec::<u8>::new();
+        oversized.write_varint_u64(WIRE_MESSAGE_MAX_BYTES + 1).unwrap();
+        let refused = read_message::<u64>(&mut &oversized[..]).await;
+        assert!(matches!(refused, Err(StreamError::TooLarge(_))));
+    }
 
     #[tokio::test]
     async fn a_message_is_read_to_its_end_into_a_buffer_of_its_length() {

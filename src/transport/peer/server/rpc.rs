@@ -11,7 +11,6 @@ use aspen_store::types::TypeConfig;
 use futures::StreamExt;
 use iroh::endpoint::{Connection, RecvStream, SendStream};
 use irpc::WithChannels;
-use irpc::channel::mpsc;
 use irpc::rpc::RemoteService;
 use openraft::EntryPayload;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
@@ -26,9 +25,9 @@ use crate::peer::handlers::Handlers;
 use crate::peer::raft::forward;
 use crate::peer::rollback::Witnesses;
 use crate::ticket::node::public_key;
-use crate::wire::frame::{StreamError, read_first};
+use crate::wire::frame::{StreamError, read_first, read_message, send_message};
 use crate::wire::messages::{
-    ALPN_SNAPSHOT, Append, AppendStream, RaftRpcMessage, RaftRpcProtocol, SnapshotRpcProtocol, protocol_of,
+    ALPN_SNAPSHOT, Append, RaftRpcMessage, RaftRpcProtocol, SnapshotRpcProtocol, protocol_of,
 };
 use crate::wire::{self, raft::append_reply};
 
@@ -92,14 +91,16 @@ impl RpcServer {
         let guard = self.dialer.guard();
         let key = public_key(&connection.remote_id());
         let request: RaftRpcProtocol = read_first(&mut recv).await?;
+        if let RaftRpcProtocol::Append(_) = request {
+            return append(self.check_leader(connection), connection.clone(), send, recv, handlers).await;
+        }
         if let RaftRpcProtocol::ForwardMany(_) = request {
             return forward::serve(send, recv, &*handlers.forward).await;
         }
         let sent = match request.with_remote_channels(recv, send) {
-            RaftRpcMessage::Append(request) => {
-                return append(self.check_leader(connection), connection.clone(), request, handlers).await;
+            RaftRpcMessage::Append(_) | RaftRpcMessage::ForwardMany(_) => {
+                unreachable!("its messages are read one by one")
             }
-            RaftRpcMessage::ForwardMany(_) => unreachable!("its messages are read one by one"),
             RaftRpcMessage::Vote(WithChannels { inner, tx, .. }) => {
                 let vote = async {
                     self.bootstrap.ensure_may_vote(raft)?;
@@ -190,7 +191,7 @@ pub(super) fn log_panic(ended: Result<(), tokio::task::JoinError>) {
 
 /// The receiving end of a stream of appends.
 struct Appends {
-    messages: mpsc::Receiver<Append>,
+    recv: RecvStream,
     check: LeaderCheck,
     connection: Connection,
     handlers: Handlers,
@@ -206,7 +207,7 @@ impl Appends {
         // the middle of a message.
         let received = tokio::select! {
             biased;
-            received = self.messages.recv() => received,
+            received = read_message::<Append>(&mut self.recv) => received,
             () = stalled(&self.connection, Duration::from_millis(STREAM_ABANDONED_MS)) => {
                 tracing::debug!("a stream of appends was abandoned");
                 return None;
@@ -232,18 +233,18 @@ impl Appends {
 async fn append(
     check: LeaderCheck,
     connection: Connection,
-    request: WithChannels<AppendStream, RaftRpcProtocol>,
+    mut send: SendStream,
+    recv: RecvStream,
     handlers: Handlers,
 ) -> Result<(), StreamError> {
-    let WithChannels { tx, rx, .. } = request;
-    let appends = Appends { messages: rx, check, connection, handlers: handlers.clone(), heartbeat_at: None };
+    let appends = Appends { recv, check, connection, handlers: handlers.clone(), heartbeat_at: None };
     let requests = futures::stream::unfold(Box::new(appends), |mut appends| async move {
         Some((appends.next().await?, appends))
     });
     let mut results = inbound::appends(handlers.raft, handlers.consensus, handlers.disk, requests);
     while let Some(result) = results.next().await {
         let result = result.map_err(|fatal| StreamError::Send(fatal.to_string()))?;
-        tx.send(append_reply(result)).await.map_err(|error| StreamError::Send(error.to_string()))?;
+        send_message(&mut send, append_reply(result)).await?;
     }
     Ok(())
 }
