@@ -25,7 +25,7 @@ use openraft::raft::{
     SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory};
-use tokio::time::Instant;
+use tokio::time::{Instant, Interval};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::append_stream::{
@@ -148,7 +148,8 @@ impl PeerClient {
         let (requests, results) = open_append_stream(&connection, stall).await?;
         let sent = Arc::<AtomicU64>::default();
         let pump = AbortOnDropHandle::new(tokio::spawn(pump(input, requests, sent.clone())));
-        Ok(AppendPipe { connection, results, sent, received: 0, stall, pump })
+        let check = tokio::time::interval(stall.min(IDLE) / CHECKS_PER_TIMEOUT);
+        Ok(AppendPipe { connection, results, sent, received: 0, stall, check, pump })
     }
 }
 
@@ -173,6 +174,8 @@ struct AppendPipe {
     sent: Arc<AtomicU64>,
     received: u64,
     stall: Duration,
+    /// Ticks when it is time to check whether the stream is idle or stalled. Postponing a timer costs less than making one.
+    check: Interval,
     pump: AbortOnDropHandle<()>,
 }
 
@@ -182,9 +185,8 @@ impl AppendPipe {
         // This future is kept across the loop, because a message that is half read cannot be read again.
         let mut result = std::pin::pin!(self.results.recv());
         let began = Instant::now();
-        let period = self.stall.min(IDLE) / CHECKS_PER_TIMEOUT;
         // An immediate first tick would wake the thread again after each answer.
-        let mut check = tokio::time::interval_at(began + period, period);
+        self.check.reset_at(began + self.check.period());
         // The stall timer starts when a check first finds an unanswered request.
         let mut stall = std::pin::pin!(stalled(&self.connection, self.stall));
         // A stream is opened for a request, which the pump may not have counted yet.
@@ -203,7 +205,7 @@ impl AppendPipe {
                         Err(error) => Some(Err(unreachable(&error))),
                     };
                 }
-                _ = check.tick(), if !is_owed => {
+                _ = self.check.tick(), if !is_owed => {
                     is_owed = self.sent.load(Ordering::Acquire) > self.received || self.pump.is_finished();
                     if !is_owed && began.elapsed() >= IDLE {
                         return None;
