@@ -136,7 +136,7 @@ impl StateReader {
     /// # Errors
     /// If the state cannot be read.
     pub fn cluster_version(&self) -> Result<ClusterVersion, StateError> {
-        admissions::cluster_version(&self.state.admissions())
+        self.state.cluster_version()
     }
 
     /// The public keys of removed members, in the order of their removal, as of the newest applied state.

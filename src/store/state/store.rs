@@ -29,10 +29,10 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
-use aspen_model::{KvError, RangeRequest, RangeResponse, Revision};
+use aspen_model::{ClusterVersion, KvError, RangeRequest, RangeResponse, Revision};
 pub(crate) use rebuild::Rebuild;
 pub(crate) use scrub::TableScrub;
 use tracing::{error, warn};
@@ -154,7 +154,8 @@ pub(crate) struct Store {
     leases: Arc<LeaseClock>,
     pub(super) clock: ClusterClock,
     /// Admitted nodes, join tickets, users and roles, copied into memory: handshakes and authorization must not wait for the disk.
-    admissions: RwLock<Tables>,
+    /// Each write asks for the cluster's version, so the version is kept beside the copy once it has been read from there.
+    admissions: RwLock<(Tables, OnceLock<ClusterVersion>)>,
     sizes: Arc<Sizes>,
     space: RwLock<Arc<Space>>,
     /// Starts a checkpoint early when many changes are only in memory.
@@ -274,7 +275,7 @@ impl Store {
             summary: published,
             clock: ClusterClock::default(),
             leases,
-            admissions: RwLock::new(admissions),
+            admissions: RwLock::new((admissions, OnceLock::new())),
             sizes: Arc::default(),
             space: RwLock::new(Arc::new(Space::unlimited())),
             trigger: Arc::default(),
@@ -418,7 +419,16 @@ impl Store {
 
     /// The in-memory copy of the admitted nodes, join tickets, users and roles.
     pub(crate) fn admissions(&self) -> Tables {
-        self.admissions.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.admissions.read().unwrap_or_else(PoisonError::into_inner).0.clone()
+    }
+
+    /// The cluster's version in [`Self::admissions`].
+    pub(crate) fn cluster_version(&self) -> Result<ClusterVersion, StateError> {
+        let (tables, known) = &*self.admissions.read().unwrap_or_else(PoisonError::into_inner);
+        match known.get() {
+            Some(version) => Ok(*version),
+            None => admissions::cluster_version(tables).map(|version| *known.get_or_init(|| version)),
+        }
     }
 
     /// Writes a checkpoint, if the log is flushed up to the applied index. Returns whether the applied state
@@ -515,7 +525,7 @@ impl Store {
         // The admissions are published before the summary, which has the applied index, because a task that waits for
         // that index reads them next.
         if let Some(admissions) = admissions {
-            *self.admissions.write().unwrap_or_else(PoisonError::into_inner) = admissions;
+            *self.admissions.write().unwrap_or_else(PoisonError::into_inner) = (admissions, OnceLock::new());
         }
         self.summary.set(summary);
         if writer.unsaved_bytes() >= self.options.unsaved_wanted_bytes() {
