@@ -12,10 +12,11 @@ use std::sync::LazyLock;
 use aspen_model::{KvError, Request, Revision, limits};
 use bytes::Bytes;
 use prost::Message;
+use prost::encoding::{DecodeContext, decode_key};
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::error::{DecodeRequestError, StateError};
-use super::logged::{LoggedRequest, Trailer};
+use super::logged::{LoggedRequest, TRAILER_FIELDS, Trailer};
 use super::table::Table;
 use super::tight::Tight;
 use crate::types::Proposal;
@@ -53,16 +54,24 @@ pub fn encode_with(request: &Request, trailer: Trailer) -> Result<Proposal, KvEr
 pub fn decode_request(proposal: &Proposal) -> Result<LoggedRequest, DecodeRequestError> {
     let bytes = proposal.0.len();
     let malformed = |error: prost::DecodeError| DecodeRequestError { bytes, reason: error.to_string() };
-    // The request and the trailer are decoded from the same bytes, and each skips the other's fields.
-    let Tight(request) = Tight::<Request>::decode(proposal.0.clone()).map_err(malformed)?;
-    let trailer = Trailer::decode(&proposal.0[..]).map_err(malformed)?;
-    if request.encoded_len() + trailer.encoded_len() != bytes || !request.is_known() {
+    let mut request = Tight(Request::default());
+    let mut trailer = Trailer::default();
+    let mut rest = proposal.0.clone();
+    while !rest.is_empty() {
+        let (number, wire) = decode_key(&mut rest).map_err(malformed)?;
+        if TRAILER_FIELDS.contains(&number) {
+            trailer.merge_field(number, wire, &mut rest, DecodeContext::default()).map_err(malformed)?;
+        } else {
+            request.merge_field(number, wire, &mut rest, DecodeContext::default()).map_err(malformed)?;
+        }
+    }
+    if request.encoded_len() + trailer.encoded_len() != bytes || !request.0.is_known() {
         return Err(DecodeRequestError {
             bytes,
             reason: "it has fields or values that this version does not support".to_owned(),
         });
     }
-    Ok(LoggedRequest { request, trailer })
+    Ok(LoggedRequest { request: request.0, trailer })
 }
 
 /// A change of one key: the revision, and the change's number inside it.

@@ -6,6 +6,9 @@
 use aspen_model::{ClusterVersion, Request};
 use prost::Message;
 
+/// The numbers of the fields of [`Trailer`].
+pub(super) const TRAILER_FIELDS: [u32; 3] = [32, 33, 34];
+
 /// What members add to a request. It is on disk, and must stay stable.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct Trailer {
