@@ -24,6 +24,8 @@ use crate::types::Proposal;
 /// Length of the checksum at the start of a row.
 pub(super) const CHECKSUM_BYTES: usize = size_of::<u32>();
 
+const ENCODES: &str = "a header has only types that postcard can encode";
+
 /// Encodes a request for the log.
 ///
 /// # Errors
@@ -188,7 +190,9 @@ pub(crate) enum Previous {
 
 /// Encodes a row's value as a checksum, the header and the raw bytes of `tail`. The checksum also covers the table and the key.
 pub(crate) fn encode_checksummed<H: Serialize>(table: Table, key: &[u8], header: &H, tail: &[u8]) -> Vec<u8> {
-    encode_checksummed_in(Vec::new(), table, key, header, tail)
+    let header_bytes = postcard::experimental::serialized_size(header).expect(ENCODES);
+    let sealed = Vec::with_capacity(CHECKSUM_BYTES + header_bytes + tail.len());
+    encode_checksummed_in(sealed, table, key, header, tail)
 }
 
 /// [`encode_checksummed`] in a buffer that is used again.
@@ -199,10 +203,7 @@ pub(crate) fn encode_checksummed_in<H: Serialize>(
     header: &H,
     tail: &[u8],
 ) -> Vec<u8> {
-    const ENCODES: &str = "a header has only types that postcard can encode";
-    let header_bytes = postcard::experimental::serialized_size(header).expect(ENCODES);
     sealed.clear();
-    sealed.reserve_exact(CHECKSUM_BYTES + header_bytes + tail.len());
     sealed.extend_from_slice(&[0; CHECKSUM_BYTES]);
     let mut sealed = postcard::to_extend(header, sealed).expect(ENCODES);
     sealed.extend_from_slice(tail);
