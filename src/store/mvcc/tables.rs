@@ -195,10 +195,9 @@ impl Tables {
     pub(crate) fn get_in(
         &self,
         buffer: &mut BytesMut,
-        table: Table,
+        mut table: Table,
         key: &[u8],
     ) -> Result<Option<Slice>, StateError> {
-        let mut table = table;
         for StackedLayer { layer, spilled, below, .. } in &*self.layers {
             if let Some(found) = layer.get(table, key, self.at) {
                 return Ok(found.map(Slice::Memory));

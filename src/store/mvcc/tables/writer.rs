@@ -253,9 +253,7 @@ impl TableWriter {
     /// Marks the newest layer as oversized, and starts a new one. It is called after one batch alone has
     /// changed enough for a checkpoint.
     pub(crate) fn end_oversized_layer(&mut self) {
-        let mut layers = self.tables.layers.to_vec();
-        layers[0].is_oversized = true;
-        self.tables.layers = layers.into();
+        Arc::make_mut(&mut self.tables.layers)[0].is_oversized = true;
         self.written.clear();
         self.push(empty_layer());
     }
