@@ -61,6 +61,7 @@ use crate::files::disk::{self, Disk, RealDisk};
 use crate::files::durability::fsync_monitor::SyncedFile;
 use crate::files::durability::watermarks::Watermarks;
 use crate::mvcc::error::StateError;
+use crate::mvcc::head::Revisions;
 use crate::mvcc::listing::Censuses;
 use crate::mvcc::tables::{TableWriter, Tables};
 use crate::mvcc::{admissions, head};
@@ -162,8 +163,8 @@ pub(crate) struct Store {
     trigger: Arc<Trigger>,
     /// The open file. It is replaced when a snapshot is installed, and by a smaller copy.
     handle: RwLock<Arc<Handle>>,
-    /// What readers see: the tables after the last batch.
-    tables: RwLock<Tables>,
+    /// What readers see: the tables after the last batch, and their revisions once a task has read them.
+    tables: RwLock<(Tables, OnceLock<Revisions>)>,
     views: Views,
     /// Held while views are moved, so that none returns to older tables; taken after `checkpointer` and before `writer`.
     moving_views: Mutex<()>,
@@ -280,7 +281,7 @@ impl Store {
             space: RwLock::new(Arc::new(Space::unlimited())),
             trigger: Arc::default(),
             handle: RwLock::new(handle),
-            tables: RwLock::new(Tables::from(&writer)),
+            tables: RwLock::new((Tables::from(&writer), OnceLock::new())),
             views: Views::default(),
             moving_views: Mutex::default(),
             censuses: Censuses::default(),
@@ -502,12 +503,19 @@ impl Store {
 
     /// The newest tables.
     fn tables(&self) -> Tables {
-        self.tables.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.tables.read().unwrap_or_else(PoisonError::into_inner).0.clone()
     }
 
-    /// The newest tables, for an async task: a read that needs the disk fails with `StateError::NotInMemory`.
-    fn tables_in_memory(&self) -> Tables {
-        self.tables.read().unwrap_or_else(PoisonError::into_inner).in_memory()
+    /// The newest tables and their revisions, for an async task: a read that needs the disk fails with `StateError::NotInMemory`.
+    fn tables_in_memory(&self) -> Result<(Tables, Revisions), StateError> {
+        let (tables, known) = &*self.tables.read().unwrap_or_else(PoisonError::into_inner);
+        let tables = tables.in_memory();
+        let revisions = match known.get() {
+            Some(revisions) => *revisions,
+            None => head::Head::load(&tables)?.revisions,
+        };
+        known.get_or_init(|| revisions);
+        Ok((tables, revisions))
     }
 
     /// Ignores poisoning, because a panic under this lock raises the alarm, which stops the node.
@@ -540,7 +548,7 @@ impl Store {
         let tables = Tables::from(writer);
         let old = {
             let mut published = self.tables.write().unwrap_or_else(PoisonError::into_inner);
-            std::mem::replace(&mut *published, tables)
+            std::mem::replace(&mut *published, (tables, OnceLock::new()))
         };
         // The old tables are dropped outside the lock, because that may free a layer or close a replaced
         // file.

@@ -74,8 +74,11 @@ impl OpenStore {
         query: impl Borrow<Query> + Send + 'static,
     ) -> Result<Result<(PartialResponse, Option<View>), KvError>, StateError> {
         if query.borrow().is_of_one_key() {
-            let in_memory = self.store.tables_in_memory();
-            match self.store.with_alarm(|| query.borrow().run(&self.store.source(&in_memory)?, &|| true)) {
+            let in_memory = self.store.with_alarm(|| {
+                let (tables, revisions) = self.store.tables_in_memory()?;
+                query.borrow().run(&Source::new(&tables, revisions, Some(&self.store.censuses)), &|| true)
+            });
+            match in_memory {
                 Err(StateError::NotInMemory) => {}
                 Ok(Ok(found)) if !found.missing.is_empty() => {}
                 found => return Ok(found?.map(|found| (found, None))),
