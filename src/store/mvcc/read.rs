@@ -3,6 +3,8 @@
 //! A key's row says by which change it was set, and the change's row has its value. [`super::listing`] builds the reads
 //! of ranges and of older revisions on these.
 
+use std::cell::OnceCell;
+
 use aspen_model::{KeyRange, KeyValue, limits};
 use bytes::{Bytes, BytesMut};
 use serde::de::DeserializeOwned;
@@ -55,18 +57,22 @@ pub(crate) fn open_key_row(key: &[u8], sealed: &[u8]) -> Result<(KeyMeta, Option
 }
 
 /// The row that holds a value. Its length is known before it is verified and copied.
-pub(crate) struct ValueRow(Slice);
+pub(crate) struct ValueRow {
+    sealed: Slice,
+    /// The result of [`Self::bytes`], which has to decode the row's header.
+    original_bytes: OnceCell<usize>,
+}
 
 impl From<Bytes> for ValueRow {
     fn from(sealed: Bytes) -> Self {
-        Self(Slice::Memory(sealed))
+        Self { sealed: Slice::Memory(sealed), original_bytes: OnceCell::new() }
     }
 }
 
 impl ValueRow {
     pub(crate) fn find(tables: &Tables, key: &[u8], live: &KeyMeta) -> Result<Self, StateError> {
         let row = Self::find_in(&mut BytesMut::new(), tables, key, live)?;
-        if !tables.has_disk() && row.bytes() > row.0.len() + GROWTH_IN_TASK_MAX_BYTES {
+        if !tables.has_disk() && row.bytes() > row.sealed.len() + GROWTH_IN_TASK_MAX_BYTES {
             return Err(StateError::NotInMemory);
         }
         Ok(row)
@@ -80,22 +86,22 @@ impl ValueRow {
         live: &KeyMeta,
     ) -> Result<Self, StateError> {
         let sealed = tables.get_in(buffer, Table::Changes, &live.changed.to_key())?;
-        sealed.map(Self).ok_or_else(|| broken(key, live.changed))
+        Ok(Self { sealed: sealed.ok_or_else(|| broken(key, live.changed))?, original_bytes: OnceCell::new() })
     }
 
     /// The row's length with its value uncompressed. That is a little more than the key and the value together.
     pub(crate) fn bytes(&self) -> usize {
-        original_row_bytes(&self.0)
+        *self.original_bytes.get_or_init(|| original_row_bytes(&self.sealed))
     }
 
     pub(crate) fn open(&self, key: &[u8], live: &KeyMeta) -> Result<Bytes, StateError> {
-        self.verify(key, live)?.to_bytes(&self.0)
+        self.verify(key, live)?.to_bytes(&self.sealed)
     }
 
     /// Verifies the row's checksum and that it belongs to this version of the key. Returns the value without copying it.
     pub(crate) fn verify(&self, key: &[u8], live: &KeyMeta) -> Result<StoredValue<'_>, StateError> {
         let change = live.changed.to_key();
-        let (changed, value) = open_change(&change, &self.0)?;
+        let (changed, value) = open_change(&change, &self.sealed)?;
         if changed.key != key || changed.live != Some(*live) {
             return Err(broken(key, live.changed));
         }
