@@ -57,6 +57,8 @@ impl AuthorityFilter {
     pub(super) fn filter(&mut self, mut block: &[u8], output: &mut Vec<u8>) -> Option<()> {
         while let Some(&first) = block.first() {
             match first {
+                // An index of one byte, other than `AUTHORITY_INDEX`, stays as it is while no entry is removed.
+                0x82..=0xfe if self.removed == 0 => output.push(*block.split_off_first()?),
                 0x80.. => {
                     let index = take_integer(&mut block, 0x7f)?;
                     if index != AUTHORITY_INDEX && self.removed & bit_of(index)? == 0 {
