@@ -14,11 +14,12 @@ pub mod tunneled;
 pub mod unix_socket;
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use aspen_client::token::HttpToken;
 use aspen_model::clock::now_ms;
 use aspen_model::{Client, PublicKey, SecretHash};
+use aspen_store::mutex::lock;
 use aspen_store::state::StateReader;
 use bytes::Bytes;
 use data_encoding::HEXLOWER;
@@ -217,8 +218,4 @@ pub fn looks_like_client_token(sent: &[u8]) -> bool {
 
 fn token_hash(token: &[u8]) -> Bytes {
     Bytes::copy_from_slice(&Sha256::digest(token))
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no code panics while it holds this lock")
 }

@@ -14,9 +14,10 @@ pub(crate) mod trace;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 
 use aspen_model::json::{LoadForm, TopForm, TopReplyForm};
+use aspen_store::mutex::lock_anyway;
 use bytes::Bytes;
 
 use self::log::RequestLog;
@@ -52,7 +53,7 @@ impl Traffic {
     pub async fn measure(&self, form: TopForm) -> Option<TopReplyForm> {
         let measurement = Arc::new(Mutex::new(Measurement::new(form.prefix.clone())));
         {
-            let mut all = lock(&self.measurements);
+            let mut all = lock_anyway(&self.measurements);
             all.retain(|other| other.strong_count() > 0);
             if all.len() >= MEASUREMENTS_MAX_COUNT {
                 return None;
@@ -61,7 +62,7 @@ impl Traffic {
         }
         tokio::time::sleep(form.duration()).await;
         // Requests that end while the watches are counted go to an empty measurement, which is discarded.
-        let mut ended = std::mem::replace(&mut *lock(&measurement), Measurement::new(form.prefix));
+        let mut ended = std::mem::replace(&mut *lock_anyway(&measurement), Measurement::new(form.prefix));
         self.count_watches(&mut ended).await;
         Some(ended.finish())
     }
@@ -73,7 +74,7 @@ impl Traffic {
         while !ids.is_empty() {
             let rest = ids.clone();
             ids.start = ids.end;
-            for (id, (trace, key)) in lock(&self.watches).range(rest).take(WATCHES_STEP_COUNT) {
+            for (id, (trace, key)) in lock_anyway(&self.watches).range(rest).take(WATCHES_STEP_COUNT) {
                 measurement.count(&trace.facts().origin, Some(key), load);
                 ids.start = id + 1;
             }
@@ -82,26 +83,22 @@ impl Traffic {
     }
 
     fn count(&self, origin: &Origin, key: Option<&[u8]>, load: LoadForm) {
-        lock(&self.measurements).retain(|measurement| {
+        lock_anyway(&self.measurements).retain(|measurement| {
             let Some(measurement) = measurement.upgrade() else { return false };
-            lock(&measurement).count(origin, key, load);
+            lock_anyway(&measurement).count(origin, key, load);
             true
         });
     }
 
     fn open_watch(self: &Arc<Self>, trace: Arc<Trace>, key: Bytes) -> OpenWatch {
         let id = self.next_watch_id.fetch_add(1, Ordering::Relaxed);
-        lock(&self.watches).insert(id, (trace, key));
+        lock_anyway(&self.watches).insert(id, (trace, key));
         OpenWatch { traffic: self.clone(), id }
     }
 }
 
 impl Drop for OpenWatch {
     fn drop(&mut self) {
-        lock(&self.traffic.watches).remove(&self.id);
+        lock_anyway(&self.traffic.watches).remove(&self.id);
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

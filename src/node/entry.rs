@@ -10,7 +10,7 @@ mod starting;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 
 use aspen_membership::entry::{
     self, Action, Entry, Event, Failure, Level, Marker, Record, Secret, Settings, Ticket,
@@ -19,6 +19,7 @@ use aspen_model::{ClusterId, PublicKey};
 use aspen_service::members::{applicant, facts, markers, stored_admission};
 use aspen_store::files::disk::{Disk, RealDisk};
 use aspen_store::metadata::Metadata;
+use aspen_store::mutex::lock;
 use aspen_transport::network::address_book::host_names::HostName;
 use aspen_transport::peer::bootstrap::by_name::caller::PolledName;
 use aspen_transport::peer::bootstrap::by_name::server::NameServer;
@@ -291,8 +292,4 @@ fn log(level: Level, sentence: &str) {
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     tokio::task::spawn_blocking(work).await.expect("storage reports a panic as corruption")
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no code panics while it holds this lock")
 }

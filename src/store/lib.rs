@@ -18,6 +18,7 @@ pub mod integrity;
 pub mod limits;
 pub mod memory;
 pub mod metadata;
+pub mod mutex;
 pub mod mvcc;
 pub mod offline;
 pub mod runtime;

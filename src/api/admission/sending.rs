@@ -13,12 +13,13 @@
 mod tests;
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use aspen_model::ReplyShare;
 use aspen_store::memory::fair_queue::Flow;
+use aspen_store::mutex::lock_anyway;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::http::Version;
 use axum::response::Response;
@@ -146,14 +147,14 @@ impl HttpBody for Sending {
             |content: &Content| Some(content.body.size_hint().exact()? + content.rest.len() as u64);
         let bytes = match self {
             Self::Short(body, _) => return body.size_hint(),
-            Self::InPieces(transfer) => lock(transfer).content.as_ref().and_then(of_content),
+            Self::InPieces(transfer) => lock_anyway(transfer).content.as_ref().and_then(of_content),
         };
         bytes.map(SizeHint::with_exact).unwrap_or_default()
     }
 }
 
 fn poll_piece(transfer: &Arc<Mutex<Transfer>>, context: &mut Context<'_>) -> Polled {
-    let Transfer { shared, flow, splits_frames, content, progress, call, .. } = &mut *lock(transfer);
+    let Transfer { shared, flow, splits_frames, content, progress, call, .. } = &mut *lock_anyway(transfer);
     let Some(Content { body, rest, .. }) = content else {
         return Poll::Ready(Some(Err(axum::Error::new("the client has stopped reading"))));
     };
@@ -190,7 +191,7 @@ fn poll_piece(transfer: &Arc<Mutex<Transfer>>, context: &mut Context<'_>) -> Pol
 
 /// Lists a reply for the next stall check. The first one in the list schedules that check, so idle streams need no timer.
 fn check_soon(shared: &Arc<Shared>, transfer: &Arc<Mutex<Transfer>>) {
-    let mut unsent = lock(&shared.unsent);
+    let mut unsent = lock_anyway(&shared.unsent);
     unsent.push(Arc::downgrade(transfer));
     if unsent.len() == 1 {
         let shared = shared.clone();
@@ -202,9 +203,9 @@ fn check_soon(shared: &Arc<Shared>, transfer: &Arc<Mutex<Transfer>>) {
 
 /// Drops the stalled replies whose memory is needed, and those other than streams that have stalled beyond `IDLE_CHECKS_MAX_COUNT`.
 fn check(shared: &Arc<Shared>) {
-    let unsent = std::mem::take(&mut *lock(&shared.unsent));
+    let unsent = std::mem::take(&mut *lock_anyway(&shared.unsent));
     for transfer in unsent.iter().filter_map(Weak::upgrade) {
-        let Transfer { is_stream, content, progress, .. } = &mut *lock(&transfer);
+        let Transfer { is_stream, content, progress, .. } = &mut *lock_anyway(&transfer);
         if !progress.awaits_client || progress.handed_bytes >= STEP_BYTES {
             progress.handed_bytes = 0;
             progress.checks_count = 0;
@@ -231,8 +232,4 @@ fn must_give_way(shared: &Shared, is_stream: bool, checks_count: u32) -> bool {
         Some(service) if is_stream => service.replica.reader().is_short_of_event_memory(),
         _ => shared.replies.is_short() || is_refused(Priority::Call) || checks_count > IDLE_CHECKS_MAX_COUNT,
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use aspen_model::json::KeyName;
 
-use super::lock;
+use super::lock_anyway;
 use super::origin::{Address, Origin};
 
 /// The length of the time window in which the number of logged lines is limited.
@@ -44,7 +44,7 @@ pub(super) struct Line<'a> {
 impl RequestLog {
     #[cold]
     pub(super) fn write(&self, message: &str, line: &Line<'_>) {
-        let Some(omitted) = lock(&self.0).admit(line.origin.address) else { return };
+        let Some(omitted) = lock_anyway(&self.0).admit(line.origin.address) else { return };
         // The size would reveal the length of a password.
         let may_have_password = line.route.is_some_and(|route| route.to_lowercase().contains("auth/"));
         tracing::info!(

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use super::log::Line;
 use super::origin::Origin;
-use super::{OpenWatch, Traffic, lock};
+use super::{OpenWatch, Traffic, lock_anyway};
 use crate::deadline::Deadline;
 use crate::refusal::Refusal;
 
@@ -173,7 +173,7 @@ impl Trace {
     }
 
     pub(super) fn facts(&self) -> MutexGuard<'_, Facts> {
-        lock(&self.facts)
+        lock_anyway(&self.facts)
     }
 
     fn count(&self, facts: &Facts, load: LoadForm) {

@@ -5,10 +5,11 @@
 //!
 //! `tracing-journald` blocks while journald does not read. So each event is copied, and the writer's thread sends it.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::{fmt, io};
 
 use aspen_client::printable;
+use aspen_store::mutex::lock;
 use tracing::field::{Field, Value, Visit};
 use tracing::{Event, Metadata, Subscriber};
 use tracing_subscriber::layer::{Context, Layered};
@@ -99,8 +100,4 @@ impl Socket {
         let values: Vec<_> = line.values.iter().map(|value| Some(value as &dyn Value)).collect();
         self.subscriber.event(&Event::new(line.metadata, &line.metadata.fields().value_set_all(&values)));
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no code panics while it holds this lock")
 }

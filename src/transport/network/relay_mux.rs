@@ -24,10 +24,11 @@ mod stand_in;
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::net::Ipv4Addr;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use aspen_model::{NodeInfo, PublicKey};
+use aspen_store::mutex::lock;
 use hyper::HeaderMap;
 use iroh::{EndpointId, RelayUrl, SecretKey};
 use iroh_relay::KeyCache;
@@ -225,8 +226,4 @@ impl AccessControl for OwnKey {
     async fn on_connect(&self, request: &ClientRequest) -> Access {
         if request.endpoint_id() == self.0 { Access::Allow } else { Access::Deny { reason: None } }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no code panics while it holds this lock")
 }

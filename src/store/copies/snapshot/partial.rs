@@ -8,10 +8,11 @@
 //! One transfer at a time has a [`Turn`], from its start until its snapshot is installed or given up.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::mutex::lock_anyway;
 use crate::types::SnapshotMeta;
 
 pub(super) const PARTIAL: &str = "partial";
@@ -98,17 +99,17 @@ impl Turns {
     }
 
     pub(super) fn receiving(&self) -> Option<Receiving> {
-        *lock(&self.receiving)
+        *lock_anyway(&self.receiving)
     }
 }
 
 impl Turn {
     pub(super) fn begin(&self, total_bytes: u64) {
-        *lock(&self.receiving) = Some(Receiving { received_bytes: 0, total_bytes });
+        *lock_anyway(&self.receiving) = Some(Receiving { received_bytes: 0, total_bytes });
     }
 
     pub(super) fn report_received(&self, bytes: u64) {
-        if let Some(receiving) = &mut *lock(&self.receiving) {
+        if let Some(receiving) = &mut *lock_anyway(&self.receiving) {
             receiving.received_bytes = bytes;
         }
     }
@@ -116,11 +117,6 @@ impl Turn {
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        *lock(&self.receiving) = None;
+        *lock_anyway(&self.receiving) = None;
     }
-}
-
-/// Locks the mutex and ignores poisoning, because no code panics under this lock.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -13,13 +13,14 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Excluded, Included, Unbounded};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use aspen_model::{KeyRange, Revision};
 use bytes::Bytes;
 
 use super::Source;
 use super::scan::{Pause, Scan};
+use crate::mutex::lock_anyway;
 use crate::mvcc::encoding::{self, ChangeHeader, ChangeId, Previous};
 use crate::mvcc::error::StateError;
 use crate::mvcc::table::Table;
@@ -82,8 +83,10 @@ impl Count {
         total: &mut u64,
     ) -> Result<bool, StateError> {
         while *rows_left > 0 {
-            let next_span =
-                self.census.as_ref().and_then(|census| lock(&census.spans).skip(&mut self.scan, total));
+            let next_span = self
+                .census
+                .as_ref()
+                .and_then(|census| lock_anyway(&census.spans).skip(&mut self.scan, total));
             let start = self.scan.rest().key.clone();
             let mut keys = 0;
             let mut rows = SPAN_ROWS;
@@ -108,7 +111,7 @@ impl Count {
             }
             if let Some(census) = &self.census {
                 let end = self.scan.rest().key.clone();
-                lock(&census.spans).add(&start, Span { end, keys }, pause == Pause::OutOfRows);
+                lock_anyway(&census.spans).add(&start, Span { end, keys }, pause == Pause::OutOfRows);
             }
         }
         Ok(false)
@@ -190,12 +193,12 @@ impl Censuses {
     /// Finds or derives the cached key counts for a scan's revision. They may be empty.
     fn of(&self, source: &Source<'_>, scan: &Scan) -> Result<Census, StateError> {
         let before = scan.before().revision;
-        let known: Vec<Census> = lock(&self.0).iter().cloned().collect();
+        let known: Vec<Census> = lock_anyway(&self.0).iter().cloned().collect();
         let census = match known.iter().find(|census| census.before == before) {
             Some(census) => census.clone(),
             None => Census { before, spans: Arc::new(Mutex::new(derive(source, scan, &known)?)) },
         };
-        let mut all = lock(&self.0);
+        let mut all = lock_anyway(&self.0);
         // Another count may have added the same revision meanwhile.
         let same = all.iter().position(|census| census.before == before);
         let census = same.and_then(|same| all.remove(same)).unwrap_or(census);
@@ -212,18 +215,13 @@ fn derive(source: &Source<'_>, scan: &Scan, known: &[Census]) -> Result<Spans, S
         .iter()
         .filter(|census| source.compacted < census.before && census.before <= source.next.revision);
     let savings = usable.filter_map(|census| {
-        let keys = lock(&census.spans).keys_in(scan.rest());
+        let keys = lock_anyway(&census.spans).keys_in(scan.rest());
         Some((keys.checked_sub(census.before.0.abs_diff(before.0))?, keys, census))
     });
     let Some((_, keys, census)) = savings.max_by_key(|(saved, ..)| *saved) else {
         return Ok(Spans::default());
     };
-    let mut spans = lock(&census.spans).clone();
+    let mut spans = lock_anyway(&census.spans).clone();
     let is_derived = spans.move_between(source, (census.before, before), keys.min(DERIVE_MAX_ROWS))?;
     Ok(if is_derived { spans } else { Spans::default() })
-}
-
-/// Locks the mutex and ignores poisoning, because no code leaves the counts half changed under it.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

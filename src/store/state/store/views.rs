@@ -11,11 +11,12 @@
 use std::collections::HashSet;
 use std::fmt;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 
 use aspen_model::Revision;
 use tokio::time::Instant;
 
+use crate::mutex::lock_anyway;
 use crate::mvcc::tables::Tables;
 use crate::runtime;
 
@@ -43,11 +44,11 @@ pub(super) struct Views {
 impl View {
     /// Returns `None` if the view was closed, which happens only after its revision was compacted.
     pub(crate) fn tables(&self) -> Option<Tables> {
-        lock(&self.0.tables).clone()
+        lock_anyway(&self.0.tables).clone()
     }
 
     fn replace(&self, tables: Option<Tables>) {
-        let old = std::mem::replace(&mut *lock(&self.0.tables), tables);
+        let old = std::mem::replace(&mut *lock_anyway(&self.0.tables), tables);
         // Freeing the layers takes time, so it happens after the lock is released.
         drop(old);
     }
@@ -69,7 +70,7 @@ impl Drop for Held {
     fn drop(&mut self) {
         // The tables may hold the last reference to a replaced file, and closing that file blocks on the
         // disk.
-        let tables = lock(&self.tables).take();
+        let tables = lock_anyway(&self.tables).take();
         runtime::hand_off(move || drop(tables));
     }
 }
@@ -78,7 +79,7 @@ impl Views {
     /// A view of tables in which the revision `oldest` is not compacted.
     pub(super) fn open(&self, tables: Tables, oldest: Revision, expires_at: Option<Instant>) -> View {
         let held = Arc::new(Held { tables: Mutex::new(Some(tables)), oldest, expires_at });
-        let mut all = lock(&self.open);
+        let mut all = lock_anyway(&self.open);
         // Dropped views are removed before the list would have to grow.
         if all.len() == all.capacity() {
             all.retain(|held| held.strong_count() > 0);
@@ -89,7 +90,7 @@ impl Views {
 
     /// The views that are open. The tables for [`Self::move_to`] must be taken after this, so that they are newer than all of these.
     pub(super) fn all(&self) -> Vec<View> {
-        lock(&self.open).iter().filter_map(Weak::upgrade).map(View).collect()
+        lock_anyway(&self.open).iter().filter_map(Weak::upgrade).map(View).collect()
     }
 
     pub(super) fn retained_bytes(&self) -> usize {
@@ -121,9 +122,4 @@ impl Views {
         }
         self.retained_bytes.store(retained_bytes, Ordering::Relaxed);
     }
-}
-
-/// Ignores poisoning, because no code panics under these locks.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

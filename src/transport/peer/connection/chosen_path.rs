@@ -11,10 +11,11 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use aspen_model::PublicKey;
+use aspen_store::mutex::lock;
 use bytes::Bytes;
 use iroh::endpoint::{Connection, Side};
 
-use super::links::{Links, PeerConnection, lock};
+use super::links::{Links, PeerConnection};
 
 /// Checks in one timeout. The connections are pinged during the second half of them.
 const CHECKS_COUNT: u32 = 6;

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use aspen_model::{NodeId, NodeInfo, PublicKey};
+use aspen_store::mutex::lock;
 use iroh::endpoint::{Connection, ConnectionError, VarInt, WeakConnectionHandle};
 use iroh::{RelayUrl, TransportAddr};
 use tokio::sync::Mutex as AsyncMutex;
@@ -188,10 +189,6 @@ impl Links {
             |slot: &Option<Connection>| slot.as_ref().is_some_and(|used| used.close_reason().is_none());
         lock(&self.slots).retain(|_, slot| Arc::get_mut(slot).is_none_or(|slot| is_open(slot.get_mut())));
     }
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no code panics while it holds this lock")
 }
 
 pub(super) fn close(connections: &[Connection], code: u32, reason: &[u8]) {
