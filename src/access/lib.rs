@@ -52,7 +52,7 @@ struct Inner {
     /// A copy of the setting `auth_enabled`, so that an anonymous request takes no lock.
     needs_auth: AtomicBool,
     configured: Mutex<Configured>,
-    /// The last declaration for which all users, roles and grants were found to exist.
+    /// The most recent declared users and roles that were found to exist in the cluster, with all their grants.
     ensured: Mutex<Weak<Declared>>,
     reader: OnceLock<StateReader>,
     /// A cache of the cluster's clients, with the revision of users and roles at which they were read.
@@ -133,7 +133,7 @@ impl AccessList {
         lock(&self.0.configured).declared.clone()
     }
 
-    /// The node's first token. It must not be logged or sent.
+    /// The first of the node's own tokens, of which there are two during a rotation. It must not be logged or sent.
     pub fn node_token(&self) -> Option<String> {
         let header = lock(&self.0.configured).tokens.first()?.header();
         header.strip_prefix("Bearer ").map(str::to_owned)
@@ -180,8 +180,8 @@ impl AccessList {
     pub fn replicated(&self) -> Arc<[Arc<Client>]> {
         let Some(reader) = self.0.reader.get() else { return Arc::default() };
         let mut known = lock(&self.0.replicated);
-        // The store publishes the revision after it writes the rows, so the rows read below are at least as
-        // new as this revision.
+        // Read the auth revision before the clients. The store publishes a revision only after it has written the rows, so the
+        // clients that are cached below are at least as new as this revision.
         let revision = reader.auth_mark().revision;
         if known.0 != revision {
             let clients = reader.auth().clients();
@@ -195,7 +195,7 @@ impl AccessList {
 }
 
 impl Configured {
-    /// Names the tokens and clients that `other` lacks.
+    /// Describes each token and client that is in `self` but not in `other`, without revealing secrets.
     fn without(&self, other: &Self) -> impl Iterator<Item = String> {
         let tokens = self.tokens.iter().filter(|token| !other.tokens.contains(token));
         let clients = self.clients.iter().filter(|client| !other.clients.contains(client));

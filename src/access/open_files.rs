@@ -1,8 +1,8 @@
-//! How many files and sockets the process may have open at a time.
+//! Raises the process's limit on open files, and divides the file descriptors among their uses.
 //!
-//! Systems start processes with a limit of 1,024, because old programs break above it. Idle HTTP connections
-//! would use up that limit long before they reach their own. The node could then open nothing else: no
-//! connection of a health probe or a peer, and no snapshot file.
+//! Systems start processes with a limit of 1,024, because old programs break above it. Idle HTTP connections would use up those
+//! descriptors long before they reach the node's limit on connections. The node could then open nothing else: no connection of a
+//! health probe or a peer, and no snapshot file.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -40,13 +40,13 @@ pub fn raise_limit() {
     }
 }
 
-/// Maximum number of open client connections, if the limit on open files allows that many. It is six for each
-/// node of the largest Kubernetes cluster.
+/// Maximum number of open client connections, if the limit on open files allows that many. It is enough for six connections from
+/// each node of the largest Kubernetes cluster.
 pub const HTTP_CONNECTIONS_MAX_COUNT: usize = 32_768;
 
-/// Extra connections that are accepted when all other slots are taken, so that health probes are still
-/// answered. Each serves one request. A new one closes the oldest, which has long been answered, because a
-/// probe takes a millisecond.
+/// Maximum number of extra connections that are accepted when all other slots are taken, so that health probes are still
+/// answered. Each serves one request. If these slots are full too, a new connection closes the oldest extra one. A probe takes a
+/// millisecond, so the oldest has long had its answer.
 pub const HTTP_PROBES_MAX_COUNT: usize = 64;
 
 /// Maximum number of admitted connections to the relay that a node serves. Each node and each client needs

@@ -1,4 +1,4 @@
-//! A client's connection that the peer port hands to the client port.
+//! A client connection that arrives on the peer port, tunneled by `aspen connect`, and is then served by the client port.
 
 use std::net::SocketAddr;
 
@@ -15,6 +15,6 @@ pub struct Tunneled {
     pub halves: Halves,
     /// The key of the client.
     pub key: PublicKey,
-    /// The address on which that `aspen connect` listens for applications.
+    /// The address on which the client's `aspen connect` process listens for applications.
     pub listen: SocketAddr,
 }

@@ -27,8 +27,8 @@ pub struct SocketFile {
     listener: UnixListener,
     settings: Settings,
     file_id: FileId,
-    /// The last logged error of creating the file again. It keeps the same error from being logged at each
-    /// check.
+    /// The error that was last logged when the deleted socket file could not be created again. It is kept so that the same error
+    /// is not logged at each check.
     logged: Option<String>,
 }
 
