@@ -1,10 +1,11 @@
-//! The client URLs that members advertise, as this node last heard them.
+//! Remembers the client URLs that each member has last advertised.
 //!
-//! They are not in the log, whose membership entries older builds must be able to read. Each node names its own in its
-//! agent's report, and the others keep them in a file, so that they know them while that member is down.
+//! The URLs are not in the Raft log, because older builds must be able to read its membership entries. Instead, each node lists
+//! its URLs in the report that it gives the other members. They save the URLs in a file, so that they still know them while that
+//! node is down.
 //!
 //! # Invariants
-//! Nothing but the member list depends on the file: if it is lost or corrupt, the members are asked again.
+//! Only the member list depends on the file. If the file is lost or corrupt, the members are asked again.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -27,7 +28,8 @@ const CHECK_INTERVAL_MS: u64 = 1_000;
 /// The client URLs that each member advertises. Members that advertise nothing have no entry.
 type Urls = BTreeMap<NodeId, Vec<String>>;
 
-/// Looks up the URLs that members advertise. It holds the file's content from this node's start, for members that have not reported since.
+/// Looks up the client URLs that members advertise. It holds the URLs that were read from the file when this node started, and
+/// uses them for members that have not reported since.
 #[derive(Default)]
 pub struct ClientUrls(OnceLock<Urls>);
 

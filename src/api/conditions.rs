@@ -15,7 +15,8 @@ use crate::{ApiState, Shared};
 /// Time between two polls, and so about the longest that an idle stream takes to notice a revocation which this node has applied.
 const CONDITIONS_INTERVAL_MS: u64 = 1_000;
 
-/// Polls that must find no leader before a stream that requires one ends. An election takes less.
+/// Number of polls in a row without a leader after which a stream that requires a leader is ended. An election takes less time
+/// than that.
 pub(crate) const LEADERLESS_MAX_COUNT: u64 = 3;
 
 /// What open streams depend on, as of one poll: the revision of permissions, the contact with a leader, and readiness.
@@ -48,7 +49,8 @@ impl Subscription {
         }
     }
 
-    /// Waits for a change or a reload of the settings. The first call may return without one. It is cancel safe.
+    /// Waits until the conditions change or the settings are reloaded. The first call may return although neither has happened.
+    /// It is cancel safe.
     pub(crate) async fn changed(&mut self) {
         if self.0.changed().await.is_err() {
             // The node is stopping, which ends every stream.

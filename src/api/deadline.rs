@@ -1,6 +1,8 @@
-//! The timeout of a request, which starts again after each wait in a queue, and while its body arrives.
+//! The timeout of a request. It is suspended while the request waits in a queue, and starts again from zero afterwards. It also
+//! restarts while the request's body keeps arriving.
 //!
-//! A burst may take minutes on a narrow link. Each queue ends its own waits if it stalls, with an error that names it.
+//! Time in a queue does not count, because a burst of requests may take minutes on a slow link. If a queue stalls, the queue
+//! itself fails its waiting requests, with an error that names the queue.
 
 use std::pin::Pin;
 use std::sync::{Mutex, MutexGuard};

@@ -1,4 +1,4 @@
-//! The one place that says which failure is answered with which status.
+//! The API's errors, and the only place that maps each of them to a status code.
 
 use aspen_model::json::{ErrorBody, ErrorForm, FormError, OTHER_CLUSTER, OTHER_CLUSTER_ACTION};
 use aspen_model::{
@@ -461,7 +461,7 @@ impl IntoResponse for ApiError {
         if status == StatusCode::UNAUTHORIZED {
             let scheme = header::HeaderValue::from_static("Bearer");
             response.headers_mut().insert(header::WWW_AUTHENTICATE, scheme);
-            // A client that guesses tokens must not keep its connection.
+            // Close the connection, so that a client cannot keep guessing tokens on it.
             let close = header::HeaderValue::from_static("close");
             response.headers_mut().insert(header::CONNECTION, close);
         }
@@ -484,7 +484,7 @@ pub enum PeerError {
         /// What failed.
         reason: String,
     },
-    /// The node cannot be removed, because only peers that were added at runtime and are not members can.
+    /// The node is not a removable peer. A peer can be removed only if it was added at runtime and is not a member.
     #[error(
         "cannot remove the peer {node_id}: it is a member, is in the setting `peers`, or is not known to this node"
     )]

@@ -50,8 +50,9 @@ use crate::auth::authenticate::{Caller, Credentials};
 use crate::middleware::Kind;
 use crate::refusal::Refusal;
 
-/// The etcd version that the node reports. Clients choose features by it: kubeadm refuses less than 3.5.24, and a
-/// Kubernetes API server requests watch progress from 3.5.13 on. 3.6 would promise downgrades and further status fields.
+/// The etcd version that the node reports. Clients choose features by it: kubeadm refuses versions below 3.5.24, and a
+/// Kubernetes API server requests watch progress from 3.5.13 on. Reporting 3.6 would make clients expect downgrades and further
+/// status fields.
 pub(crate) const ETCD_VERSION: &str = "3.5.24";
 
 /// Time that a request with the metadata `hasleader` waits for this node to have a leader. An election usually takes less.
@@ -107,7 +108,8 @@ impl Etcd {
         Ok(Some(ResponseHeader { cluster_id, member_id, revision: revision.into(), raft_term }))
     }
 
-    /// The response header with the newest revision that this node has applied, or has passed on to a client from the leader.
+    /// A response header with the newest revision that this node has applied. If this node has already returned a newer revision
+    /// to a client, in a reply from the leader, the header has that revision.
     fn header_now(&self) -> Result<Option<ResponseHeader>, Refusal> {
         self.service()?
             .leader_reads
@@ -122,7 +124,7 @@ impl Etcd {
     }
 }
 
-/// All methods. [`crate::auth::policy`] says who may call each.
+/// Builds the table of all etcd methods that this node serves. [`crate::auth::policy`] says who may call each.
 pub(crate) fn methods() -> Methods {
     Methods::default()
         .keys::<_, RangeResponse, _, _>("etcdserverpb.KV/Range", &["kv/range"], kv::range)

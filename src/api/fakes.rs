@@ -1,4 +1,4 @@
-//! Stand-ins for what the router is made of, for its tests and for the fuzzer.
+//! Fakes of the components that the API's router uses, for its tests and for the fuzzer.
 
 #![allow(clippy::unwrap_used, reason = "this is no part of a node")]
 #![cfg_attr(not(test), allow(dead_code, reason = "the fuzzer needs some of it"))]
@@ -31,13 +31,13 @@ enum Reads {
     Fail(KvError),
 }
 
-/// A connection of a user of this machine.
+/// A fake local connection from the Unix user with the ID `user`.
 pub(crate) fn connection_of(user: u32) -> Arc<connection::Connection> {
     let caller = SocketOwner { user: Arc::new(OnceCell::new_with(Some(user))), ends: None };
     Arc::new(connection::Connection::new(caller, None, false))
 }
 
-/// A store that answers what it was told to.
+/// A fake store that gives the replies which a test has configured.
 pub(crate) struct FakeStore {
     on_write: OnWrite,
     reads: Reads,
@@ -92,7 +92,7 @@ impl FakeStore {
         Self { hangs: true, ..Self::default() }
     }
 
-    /// A store that answers at the second poll.
+    /// A store whose calls yield once, and so complete only when they are polled a second time.
     pub(crate) fn yielding() -> Self {
         Self { yields: true, ..Self::default() }
     }
@@ -243,7 +243,7 @@ fn ticket_id() -> TicketId {
     TicketId::of(&SecretHash([0xab; 32]))
 }
 
-/// Tickets of the form `node-N`.
+/// A fake list of peers, whose tickets have the form `node-N`.
 #[derive(Default)]
 pub(crate) struct FakePeers(Mutex<Vec<Peer>>);
 

@@ -1,4 +1,4 @@
-//! What must hold of a connection to the HTTP interface, whatever comes on it: a target of `fuzz/`.
+//! A fuzz target of `fuzz/`, which sends arbitrary bytes on a connection to the HTTP API and checks the responses.
 
 use std::cell::OnceCell;
 use std::sync::Arc;
@@ -18,10 +18,10 @@ pub use super::etcd::fuzz::{etcd_json, etcd_message, json_seeds, message_seeds};
 use super::fakes::{FakeAgents, FakeCluster, FakePeers, connection_of};
 use super::{Api, ApiState};
 
-/// What fits into a connection that nobody reads.
+/// The buffer size of the in-memory connection: how much can be written to it before the other side reads.
 const STREAM_BYTES: usize = 64 * 1024;
 
-/// A store that begins anew with each request.
+/// A store that starts from a fresh state for each request.
 struct FreshStore;
 
 #[async_trait]
@@ -65,10 +65,10 @@ fn server() -> (Runtime, Router) {
     (runtime, router)
 }
 
-/// All that comes on a connection.
+/// Sends `input` as the entire content of one connection, and checks the responses.
 ///
-/// Each request is answered, none with a fault of the node's own, and each that fails with an error in JSON.
-/// It is taken if the first one succeeds.
+/// Each request must be answered, never with status 500, and each error body must be JSON. Returns whether the first request
+/// succeeded.
 pub fn http_request(input: &[u8]) -> bool {
     let answers = SERVER.with(|server_once| {
         let (runtime, router) = server_once.get_or_init(server);
@@ -79,7 +79,7 @@ pub fn http_request(input: &[u8]) -> bool {
     while let Some(answer) = Answer::take(&mut rest) {
         first = first.or(Some(answer.status));
         assert_ne!(answer.status, 500, "a request is answered with a fault of the node's own");
-        // hyper answers what is no HTTP, and with nothing but a status.
+        // hyper itself answers input that is not valid HTTP, with a status and an empty body.
         if answer.status >= 400 && !answer.body.is_empty() {
             let error: serde_json::Value = serde_json::from_slice(answer.body).expect("an error is JSON");
             assert!(error["error"]["code"].is_string(), "an error has a code: {error}");
@@ -88,16 +88,17 @@ pub fn http_request(input: &[u8]) -> bool {
     first.is_some_and(|status| status < 300)
 }
 
-/// What is answered until the connection ends.
+/// Sends `input` on a new connection, and returns all bytes that the server sends until the connection ends.
 async fn talk(router: Router, input: &[u8]) -> Vec<u8> {
     let (server, client) = tokio::io::duplex(STREAM_BYTES);
     let (mut reader, mut writer) = tokio::io::split(client);
-    // All requests are sent before the first answer is read, and each is to be answered.
+    // The client sends all requests without waiting for responses, and then closes its side. `half_close` makes the server
+    // answer all of them anyway.
     let serve = http1::Builder::new()
         .half_close(true)
         .serve_connection(TokioIo::new(server), TowerToHyperService::new(router));
     let send = async {
-        // The server may have had enough.
+        // Ignore write errors, because the server may close the connection before it has read all of the input.
         writer.write_all(input).await.ok();
         writer.shutdown().await.ok();
     };
@@ -114,7 +115,8 @@ struct Answer<'a> {
 }
 
 impl<'a> Answer<'a> {
-    /// The next of several answers; none where they end, or one has no length.
+    /// Parses the next response from `rest`, and advances `rest` past it. Returns `None` if no complete response head is left.
+    /// If `Content-Length` does not show where the body ends, the body counts as empty and the rest is discarded.
     fn take(rest: &mut &'a [u8]) -> Option<Self> {
         let head_bytes = rest.windows(4).position(|window| window == b"\r\n\r\n")? + 4;
         let (head, behind) = rest.split_at(head_bytes);
@@ -123,7 +125,7 @@ impl<'a> Answer<'a> {
         let status = status.expect("an answer begins with its status");
         let length = head.lines().find_map(|line| line.strip_prefix("Content-Length: "));
         let length = length.map_or(0, |length| length.parse().expect("a length is a number"));
-        // A HEAD request gets the length alone.
+        // The response to a HEAD request has a `Content-Length` but no body, so fewer bytes may follow.
         let (body, behind) = behind.split_at(behind.len().min(length));
         let is_whole = length == body.len() && (behind.is_empty() || behind.starts_with(b"HTTP/1.1 "));
         *rest = if is_whole { behind } else { &[] };

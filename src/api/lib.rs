@@ -1,17 +1,17 @@
 //! The client port: Aspen's HTTP API and etcd's API, for clients, operators and probes.
 //!
-//! Handlers are thin: they parse, call one of the two interfaces of [`aspen_raft::backend`] (or
-//! [`PeerExchange`]), and map the result. etcd's API and authentication also read the state through `aspen_store`.
-//! Answers are JSON, except gRPC, event streams, metrics, backups and the console. `error` alone decides which failure
-//! has which status. What the JSON means is defined in [`aspen_model::json`].
+//! Handlers are thin: they parse, call one of the two interfaces of [`aspen_raft::backend`] (or [`PeerExchange`]), and map the
+//! result. etcd's API and authentication also read the state through `aspen_store`. Responses are JSON, except for gRPC, event
+//! streams, metrics, backups and the console. Only the module `error` maps failures to status codes. [`aspen_model::json`]
+//! defines the JSON bodies.
 //!
 //! # Invariants
 //! * All memory that a client can make the node hold is charged to an account (`admission.rs`).
-//! * A request that has its turn begins its reply within [`limits::HTTP_REQUEST_TIMEOUT_MS`], except locks and elections,
-//!   which wait for other clients, and defragmentation.
-//! * Connections are bounded in number and in each of their waits; see [`serve`].
+//! * Once a request has left the admission queues, its reply begins within [`limits::HTTP_REQUEST_TIMEOUT_MS`]. The exceptions
+//! are defragmentation, and locks and elections, which wait for other clients.
+//! * The number of connections is limited, and so is each wait on a connection; see [`serve`].
 
-// The future of a write is not boxed, and is nested too deeply for the default.
+// The future of a write is not boxed, so its type is nested too deeply for the compiler's default limit.
 #![recursion_limit = "256"]
 
 mod admission;
@@ -90,22 +90,26 @@ use aspen_store::memory::MemorySizes;
 use aspen_store::memory::fair_queue::Flow;
 use aspen_store::runtime::boxed_in_place;
 
-/// Largest head of an HTTP request. The longest token takes a sixteenth of it, and the heads of all unauthenticated
-/// connections together take 32 MiB.
+/// Maximum length of an HTTP request's head (its request line and headers). The longest token takes a sixteenth of this. The
+/// heads of all unauthenticated connections together take at most 32 MiB.
 pub const HTTP_HEADER_MAX_BYTES: usize = 16 * 1024;
 
 const _: () = assert!(HTTP_TOKEN_MAX_BYTES * 16 <= HTTP_HEADER_MAX_BYTES);
 
-/// Logins in progress beyond the one that each connection may have. Anyone may try, and their bodies take 32 MiB.
+/// Maximum number of logins in progress on the whole node, in addition to the one login that each connection may always have.
+/// Anyone may try to log in, and the bodies of this many logins take 32 MiB.
 const LOGINS_MAX_COUNT: usize = 2_048;
 
-/// gRPC health calls in progress beyond those that each connection may have. A proxy may send many on one connection.
+/// Maximum number of gRPC health calls in progress on the whole node, in addition to those that each connection may always have.
+/// A proxy may send many on one connection.
 const HEALTH_CALLS_MAX_COUNT: usize = 2_048;
 
-/// Connections beyond the limit that operators may have, for `aspen status`, `doctor` or `backup`.
+/// Number of extra connections that operators may open when the node has reached its limit on connections, for `aspen status`,
+/// `doctor` or `backup`.
 const OPERATOR_SLOTS_COUNT: usize = 16;
 
-/// The reply to clients of etcd's API v2. It is plain text, as in etcd, because they take status 404 with any JSON for a missing key.
+/// The reply to clients of etcd's API v2. It is plain text, as in etcd, because these clients would read status 404 with any
+/// JSON body as "key not found".
 const NO_API_V2: &str =
     "404 page not found: Aspen serves etcd's API v3, and not v2. Set the client to use v3\n";
 
@@ -121,7 +125,7 @@ pub struct ApiState {
     pub service: Option<Services>,
     /// The backend's interface for the cluster's status and for membership changes.
     pub cluster: Arc<dyn ClusterController>,
-    /// Sends requests to the agent of any member.
+    /// Sends a request to any member's agent, which reports on its node and runs operations there.
     pub agents: Arc<dyn NodeAgents>,
     /// Tickets and known peers.
     pub peers: Arc<dyn PeerExchange>,
@@ -167,8 +171,8 @@ impl Bounds {
         }
     }
 
-    /// Time that a request waits in a queue that makes no progress. It is shorter than the request timeout, because the timeouts of the
-    /// requests ahead would count as progress and prolong the wait.
+    /// How long a request waits in a queue that makes no progress. This is shorter than the request timeout. Otherwise the
+    /// requests ahead would time out first, which would count as progress and prolong the wait.
     fn wait(&self) -> Duration {
         self.request_timeout * 4 / 5
     }
@@ -187,11 +191,12 @@ struct Shared {
     health_calls: Arc<Semaphore>,
     conditions: OnceLock<conditions::Subscription>,
     writes: WriteWindows,
-    /// The accounts for decoded operations and for replies.
+    /// The memory accounts that limit decoded operations and replies.
     replies: Arc<ReplyMemory>,
     /// Decompresses, counts and parses long bodies.
     parsing: Offload,
-    /// Runs calls with many operations on other threads. It is separate from `parsing`, in whose queue they would use up their timeouts.
+    /// Runs calls with many operations on other threads. It is separate from `parsing`, because these calls would use up their
+    /// timeouts while waiting in that queue.
     large_calls: Offload,
     methods: etcd::Methods,
     request_metrics: RequestMetrics,
@@ -267,12 +272,13 @@ impl Api {
         Self { routes: routes(shared.clone()), shared }
     }
 
-    /// Charges a new connection, unless the node has no memory for it.
+    /// Reserves the memory for a new connection. Returns `None` if the node has none left.
     fn charge_connection(&self) -> Option<Charge> {
         self.shared.open.try_charge(Priority::Connection, CONNECTION_BYTES)
     }
 
-    /// Answers a request. It is charged before its future is made, because one read from a socket can bring hundreds of requests.
+    /// Answers a request. The call's memory is charged before its future is created, because one read from a socket can deliver
+    /// hundreds of requests.
     fn answer(
         self,
         connection: Arc<Connection>,
@@ -312,7 +318,8 @@ impl Api {
         })
     }
 
-    /// Runs the handler of a request. The methods of etcd are looked up in a table: the router allocates 17 times for each request.
+    /// Runs the handler of a request. etcd's methods are looked up in a table and bypass axum's router, which allocates 17 times
+    /// for each request.
     async fn dispatch(self, connection: Arc<Connection>, mut request: Request) -> Response {
         let sender = Credentials::of(&request, connection, &self.shared.api);
         match self.shared.methods.find(request.uri().path()) {
@@ -347,7 +354,7 @@ pub fn etcd_paths() -> Vec<String> {
 
 /// The routes of probes, which the client port and the metrics port share.
 fn probes() -> Router<Arc<Shared>> {
-    // HAProxy checks with OPTIONS, and needs the true status. GET includes HEAD.
+    // HAProxy's health checks use OPTIONS, so that method must return the probe's real status too. The filter for GET includes HEAD.
     let methods = MethodFilter::GET.or(MethodFilter::OPTIONS);
     Router::new()
         .route("/health", on(methods, http::health::health))

@@ -1,11 +1,11 @@
-//! The port of `metrics_addr`: probes and metrics over plain HTTP, without a token or a certificate.
+//! Serves the port of the setting `metrics_addr`: probes and metrics over plain HTTP, without a token or a certificate.
 //!
-//! It has its own routes, so no key and no operation can be reached through it.
+//! The port has its own routes, so no key and no administrative operation can be reached through it.
 //!
 //! # Invariants
-//! - A connection gets one request, and ends after `CONNECTION_TIMEOUT_MS`.
-//! - There are `CONNECTIONS_MAX_COUNT` connections, and `CONNECTIONS_OF_SOURCE_MAX_COUNT` from one address. A further one
-//!   ends the oldest, so idle connections never keep a probe out.
+//! - A connection serves one request, and is closed after `CONNECTION_TIMEOUT_MS`.
+//! - At most `CONNECTIONS_MAX_COUNT` connections are open, and at most `CONNECTIONS_OF_SOURCE_MAX_COUNT` from one address. A
+//!   connection beyond these limits closes the oldest one, so idle connections never keep a probe out.
 //! - Each page of metrics is rendered at most once in `PAGE_MAX_AGE_MS`, and its readers share the bytes.
 
 use std::collections::VecDeque;
@@ -32,10 +32,10 @@ use aspen_access::connection_limit::{ACCEPT_RETRY_MS, Source};
 /// Open connections. Probes and scrapers need a few, each for a moment.
 const CONNECTIONS_MAX_COUNT: usize = 256;
 
-/// Open connections from one address. A flood from there ends only its own connections.
+/// Maximum number of open connections from one address. A flood from one address closes only that address's own connections.
 const CONNECTIONS_OF_SOURCE_MAX_COUNT: usize = 32;
 
-/// Time for a connection: its request, a check that waits for a read, and the reply.
+/// Maximum lifetime of a connection. It covers receiving the request, a health check that waits for a read, and sending the reply.
 const CONNECTION_TIMEOUT_MS: u64 = 15_000;
 
 /// Time for which a rendered page is served again. Rendering takes a millisecond of a core that serves clients too.

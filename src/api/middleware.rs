@@ -49,21 +49,23 @@ const OPEN_PATHS: [&str; 8] = [
 const ETCD_PATHS: [&str; 6] =
     ["/etcdserverpb.", "/v3lockpb.", "/v3electionpb.", "/grpc.", "/v3/", "/v3beta/"];
 
-/// Those of Aspen's own routes whose slow requests are logged. Most others are expected to wait for members or for much data.
+/// The routes of Aspen's own API that should be fast, so that slow requests to them are logged. Most other routes are expected
+/// to wait for other members or to transfer much data.
 const FAST_PATHS: [&str; 6] =
     ["/read", "/write", "/history", "/leases", "/leases/{id}", "/leases/{id}/renew"];
 
 /// Time that a request with an unknown client token waits for the leader's list of clients. The client may have just been added.
 const NEW_CLIENT_WAIT_MS: u64 = 1_000;
 
-/// Guards the routes of Aspen's own API.
+/// The middleware for the routes of Aspen's own API. It admits the sender, runs the handler, and logs and counts the response.
 pub(crate) async fn layer(
     State(shared): State<Arc<Shared>>,
     Extension(sender): Extension<Credentials>,
     request: Request,
     next: Next,
 ) -> Response {
-    // The route labels the metrics. With the path as sent, unauthenticated clients could create any number of labels.
+    // Label the metrics with the matched route. If the request's own path were the label, unauthenticated clients could create
+    // any number of labels.
     let route = request.extensions().get::<MatchedPath>().cloned();
     let route = route.as_ref().map(MatchedPath::as_str);
     let is_open = route.is_some_and(|route| OPEN_PATHS.contains(&route));
@@ -111,7 +113,8 @@ pub(crate) async fn enter<F: Future<Output = Response>>(
             let answered =
                 answer(shared, route, kind, sender, Request::from_parts(head, body), handler).await;
             let mut response = answered.unwrap_or_else(refuse);
-            // Probes reveal nothing to unauthenticated clients, and etcd's messages name the cluster by themselves.
+            // Add the cluster ID header, except for probes and gRPC. Probes must reveal nothing to unauthenticated clients, and
+            // etcd's messages already contain the cluster ID.
             if kind != Kind::Probes
                 && !is_grpc
                 && let Some(cluster_id) = shared.own_cluster.header(&*shared.api.cluster)
@@ -144,7 +147,8 @@ fn note(
     elapsed: Duration,
     response: &mut Response,
 ) {
-    // Errors get an id, so that an operator finds them in the log. Other answers have one only if the request brought it.
+    // Every error response gets a request ID, so that an operator can find it in the log. Other responses have an ID only if the
+    // client has sent one.
     let is_error = status >= StatusCode::BAD_REQUEST.as_u16();
     let request_id = sent_id.or_else(|| is_error.then(RequestId::new));
     let id = request_id.as_ref().map(RequestId::as_str);
@@ -207,8 +211,10 @@ async fn answer<F: Future<Output = Response>>(
     }
 }
 
-/// Gives a connection beyond the limit a reserved slot, if one is free and the sender is an operator. Returns whether it has one. Routes
-/// that applications use do not qualify: `FAST_PATHS`, `/watch`, and etcd's methods except the JSON login.
+/// Gives one of the slots that are reserved for operators to a connection beyond the node's limit on connections, if a slot is
+/// free and the sender is an operator. Returns whether the connection has such a slot.
+///
+/// Requests to the routes that applications use never get a slot: `FAST_PATHS`, `/watch`, and etcd's methods except the JSON login.
 async fn take_operator_slot(shared: &Shared, route: Option<&str>, sender: &Credentials) -> bool {
     let is_of_applications = |route: &str| {
         (is_etcd_route(route) && route != "/v3/auth/authenticate")
@@ -237,7 +243,8 @@ async fn admit(
     }
     let access = &shared.api.access;
     let channel = &credentials.connection.channel;
-    // If no token is needed, any web page could use the browser's machine, certificate or tunnel to get access.
+    // If the request needs no token, refuse cross-site requests. Otherwise any web page could get access through the browser's
+    // machine, client certificate or tunnel.
     let needs_token = access.needs_token() && matches!(channel, Channel::Plain | Channel::Tls(None));
     if !needs_token {
         cross_site::refuse(head, channel, &shared.api.host_names)?;
@@ -256,7 +263,8 @@ async fn admit(
                 problem: "this node requires a token, but the request has none",
             });
         }
-        // A wiped member cannot know whether its cluster has admitted this client.
+        // This node has no cluster, for example because its data was wiped. It cannot know whether the client's token is valid,
+        // so it reports that it is not initialized.
         (Who::Nobody(_), Some(token))
             if looks_like_client_token(token)
                 && shared.api.cluster.status().state == NodeState::WaitingForInit =>
@@ -277,8 +285,8 @@ async fn admit(
     Ok(shared.ensure_admitted(&caller)?)
 }
 
-/// Asks the leader for the current clients if a token may be that of a client which this node does not know yet. Anyone can send such
-/// tokens, so this takes one of the shared slots for logins, and is skipped if none is free.
+/// If `token` looks like a client's token that this node does not know yet, asks the leader for the current list of clients.
+/// Anyone can send such a token, so the lookup takes one of the shared slots for logins, and is skipped if none is free.
 pub(crate) async fn refresh_for_unknown_client(shared: &Shared, token: &[u8]) {
     if let Some(service) = &shared.api.service
         && looks_like_client_token(token)

@@ -1,4 +1,4 @@
-//! Errors as clients of etcd know them. They compare the texts, so those must stay as they are.
+//! Converts Aspen's errors to the codes and texts that etcd sends. etcd's clients compare the texts, so the texts must not change.
 
 use std::sync::{Arc, OnceLock};
 
@@ -15,7 +15,8 @@ use tonic::{Code, Status};
 /// The gRPC metadata that carries Aspen's own error message if the status has etcd's text.
 const REASON: &str = "aspen-reason";
 
-/// Longest reason. It may quote a long key, and clients close a connection that brings a long header.
+/// The longest error message in the gRPC metadata `aspen-reason`. A message may quote a long key, and clients close the
+/// connection if they receive a long header.
 const REASON_MAX_BYTES: usize = 1_024;
 
 /// The text on which etcd's Go client retries any call, even a write. It must be sent only if the call had no effect.
@@ -30,8 +31,8 @@ pub(crate) enum Refusal {
     Cluster(#[from] ClusterError),
     #[error(transparent)]
     Denied(#[from] Denied),
-    /// The node lacks the memory for a call, which had no effect. etcd's Go client retries reads and streams only after `UNAVAILABLE`, so
-    /// that is the code. A write gets another one from [`Self::of_write`].
+    /// The node had no memory for the call, so the call had no effect. The gRPC code is `UNAVAILABLE`, because etcd's Go client
+    /// retries reads and streams only after that code. For a write, [`Self::of_write`] chooses a different code.
     #[error("{0}")]
     NoMemory(String),
     /// An error that exists only in etcd's API.
@@ -39,7 +40,7 @@ pub(crate) enum Refusal {
     Status(#[from] Status),
 }
 
-/// A denial that names the user or the client, and what it has tried.
+/// A "permission denied" error whose message names the user or client, and the operation that it attempted.
 #[derive(Debug, thiserror::Error)]
 #[error("{opening} {attempt}")]
 pub(crate) struct Denied {
@@ -61,7 +62,8 @@ impl Refusal {
         Self::Status(with_reason(Status::unavailable(NO_CONNECTION), reason))
     }
 
-    /// The same error for a write. A lack of memory becomes `RESOURCE_EXHAUSTED`, because `UNAVAILABLE` would leave its outcome open.
+    /// Adapts this error to a write request. A lack of memory becomes `RESOURCE_EXHAUSTED`, because after `UNAVAILABLE` the
+    /// client could not know whether the write took effect.
     pub(crate) fn of_write(self) -> Self {
         match self {
             Self::NoMemory(message) => Status::resource_exhausted(message).into(),
@@ -73,7 +75,8 @@ impl Refusal {
         }
     }
 
-    /// Whether the request can be sent again because users or roles were changed meanwhile.
+    /// Whether the request was refused because users or roles changed after its permissions were checked. Such a request can be
+    /// sent again.
     pub(crate) fn is_outdated(&self) -> bool {
         matches!(self, Self::Kv(KvError::Auth(AuthError::Outdated)))
     }
@@ -106,7 +109,8 @@ impl From<Refusal> for Status {
     }
 }
 
-/// Cuts the middle out of a parser's error that quotes a long string, because no memory limit covers error responses.
+/// Shortens a JSON parse error that quotes a long string, by cutting out the middle of its message. Error responses count
+/// against no memory limit, so they must be small.
 pub(crate) fn shortened(error: serde_json::Error) -> serde_json::Error {
     let text = error.to_string();
     if text.len() <= REASON_MAX_BYTES {
@@ -207,7 +211,8 @@ fn code_of(error: &KvError) -> Code {
         | KvError::TooManyLeases { .. }
         | KvError::RangeTooLarge { .. }
         | KvError::HistoryTooLong { .. } => Code::ResourceExhausted,
-        // The text must not be etcd's "too many requests", from which the Go client would take the code.
+        // This error must not be sent with etcd's text "too many requests". etcd's Go client would derive the code from that
+        // text, and ignore this one.
         KvError::RepliesFull { .. } => Code::Unavailable,
         error if error.is_transient() => Code::Unavailable,
         _ => Code::InvalidArgument,
@@ -243,7 +248,8 @@ pub(crate) fn grpc_code(status: StatusCode) -> Code {
     }
 }
 
-/// The code of an error in a JSON response, as an extension for the metrics. A stream sets it when it fails.
+/// A response extension that passes the gRPC code of a JSON error response to the metrics. A streamed response sets the code
+/// later, when the stream fails.
 #[derive(Clone, Default)]
 pub(crate) struct GatewayCode(Arc<OnceLock<Code>>);
 
@@ -262,8 +268,8 @@ pub(crate) fn refused(refusal: Refusal) -> Response {
     Status::from(refusal).into_http::<Body>()
 }
 
-/// The status by which a response is counted. gRPC refuses with status 200, so a refusal counts with the status that
-/// the JSON gateway would send.
+/// The HTTP status under which the metrics count a response. gRPC sends even errors with HTTP status 200, so a gRPC error is
+/// counted under the status that the JSON gateway would send for it.
 pub(crate) fn counted_status(response: &Response) -> StatusCode {
     let code = response.headers().get(Status::GRPC_STATUS);
     code.map_or(response.status(), |code| http_code(Code::from_bytes(code.as_bytes())))

@@ -14,8 +14,9 @@ use futures::{StreamExt, stream};
 /// Length of a chunk, roughly.
 const CHUNK_BYTES: usize = 48 * 1024;
 
-/// Bytes of a long value that are turned into text at a time. Watchers share the value and its charge, so each may copy only
-/// a little. It is a multiple of 3, so that only the last chunk of a value in base64 has padding.
+/// How many bytes of a long value are converted to text at a time. All watchers share one copy of the value and the memory
+/// reserved for it, so each watcher may copy only a little. The number is a multiple of 3, so that base64 pads only the last
+/// chunk of a value.
 const TEXT_CHUNK_BYTES: usize = 3 * 1024;
 
 /// The most unsent bytes that an encoder holds back while it waits for more events. If it has more, it sends them first.
@@ -54,7 +55,7 @@ impl ByteFormat {
 #[derive(Default)]
 pub(crate) struct Rope {
     parts: VecDeque<(ByteFormat, Bytes)>,
-    /// The encoded bytes after all parts.
+    /// The most recently encoded bytes. They are sent after everything in `parts`.
     pub(crate) tail: Vec<u8>,
 }
 
@@ -130,7 +131,8 @@ impl<E> Encoder<E> {
     async fn next(&mut self) -> Result<Option<Bytes>, E> {
         loop {
             if let Some(chunk) = self.rope.pop() {
-                // A client that takes everything at once must not keep this thread from other tasks.
+                // Yield after each chunk. Otherwise a client that reads as fast as chunks are encoded would keep other tasks
+                // from running on this thread.
                 tokio::task::yield_now().await;
                 return Ok(Some(chunk));
             }
@@ -159,7 +161,7 @@ impl<E> Encoder<E> {
     }
 }
 
-/// Events of every shape, with keys and values on both sides of a chunk's length.
+/// Returns test events of every shape, with keys and values that are shorter and longer than a chunk.
 #[cfg(test)]
 pub(crate) fn sample_events() -> Vec<Event> {
     use aspen_model::{EventType, KeyValue};

@@ -70,25 +70,29 @@ use aspen_access::log_throttle::LogThrottle;
 use aspen_access::tunneled::{Halves, Tunneled};
 use idle::HeadTimer;
 
-/// Time in which a connection beyond the limit must send its request's headers. A health probe sends them at once.
+/// Time in which a connection that exceeds the connection limit must send its request's headers. It is short, but enough for a
+/// health probe, which sends them at once.
 const HTTP_PROBE_HEADER_TIMEOUT_MS: u64 = 2_000;
 
 /// Silence after which TCP probes a client, and the pause between its probes, as in etcd. The probes end the idle
 /// connections of machines that are gone.
 const TCP_KEEPALIVE_INTERVAL_MS: u64 = 30_000;
 
-/// Unsent bytes that the kernel queues for a connection. Its default is megabytes: a small reply would wait behind them,
-/// and a client that reads slowly would seem to read nothing until a third of them were sent.
+/// The most unsent bytes that the kernel may queue for a connection. The kernel's default is megabytes, which has two drawbacks:
+/// a small reply would wait behind those bytes, and a slow client would seem to read nothing until a third of them were sent.
 #[cfg(target_os = "linux")]
 const TCP_UNSENT_MAX_BYTES: u32 = 128 * 1024;
 
-/// Responses after which an HTTP/2 connection without an authorized request is closed. Its client might read none of them.
+/// An HTTP/2 connection is closed after this many responses if none of its requests was authorized. Such a client might send
+/// requests without ever reading the responses.
 const UNAUTHENTICATED_ANSWERS_MAX_COUNT: usize = 4_096;
 
-/// The bytes that begin every HTTP/2 connection. All of them are awaited here, where the wait has a limit.
+/// The bytes with which a client begins every HTTP/2 connection. This module waits for all of them before it starts HTTP/2,
+/// because its own wait has a timeout.
 const HTTP2_PREFACE: [u8; 24] = *b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// What hyper buffers of an HTTP/1.1 connection in each direction. Its default of 400 KiB exceeds what a connection is charged.
+/// The size of hyper's read buffer and write buffer for an HTTP/1.1 connection. hyper's default of 400 KiB is more than the
+/// memory that the node reserves for a connection.
 const HTTP1_BUFFER_MAX_BYTES: usize = 2 * HTTP_HEADER_MAX_BYTES;
 
 /// Where clients' connections come from: the listening sockets, with their TLS settings, and the tunnels of `aspen connect`.
@@ -367,7 +371,8 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
     let (calls, running_calls) = Calls::new();
     let connection = http2::builder(calls, memory).serve_connection(stream, service);
     tokio::select! {
-        // `expiry` is polled before Tokio's cooperative budget can run out. The connection is last, to send what the calls have produced.
+        // The order of the branches matters. `expiry` is first, so that it is polled before Tokio's cooperative budget can run
+        // out. The connection is last, so that it sends the responses that the calls have just produced.
         biased;
         () = expiry(&known, &ending) => tracing::debug!("closed an HTTP/2 connection that sent no authorized request"),
         () = running_calls => {}
@@ -375,16 +380,20 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
     }
 }
 
-/// Returns once an HTTP/2 connection must be dropped, because it has not authenticated in time and may not idle. If it was logging in, or
-/// may idle but is beyond the connection limit, this cancels `ending` to close it gracefully, and never returns.
+/// Enforces the time in which an HTTP/2 connection must authenticate. Returns if the caller must drop the connection: it has not
+/// authenticated in time, and has no slot in which it may idle.
+///
+/// In two cases this instead cancels `ending`, which closes the connection gracefully, and never returns: the connection may not
+/// idle but was logging in, or it may idle but exceeds the connection limit.
 async fn expiry(known: &Connection, ending: &CancellationToken) {
     tokio::time::sleep(header_timeout(known)).await;
-    // A balancer's health watch needs no token. Its connection still counts as unauthenticated.
+    // Wait while a health call, such as a load balancer's watch, is in progress. Such a call needs no token, so its connection
+    // still counts as unauthenticated.
     while !known.is_for_probe && known.has_health_call() && !known.try_keep() {
         tokio::time::sleep(header_timeout(known)).await;
     }
     let is_logging_in = known.login.available_permits() == 0;
-    // The semaphore is fair, so a later login does not prolong this wait.
+    // Wait for the login that is in progress, if there is one. The semaphore is fair, so a later login cannot prolong this wait.
     drop(known.login.acquire().await);
     let is_kept = known.try_keep();
     if !is_kept && !is_logging_in {

@@ -1,10 +1,10 @@
-//! Who does what: the load by client and by prefix, and the log of slow and denied requests.
+//! Attributes requests to clients: measures the load by client and by key prefix, and logs slow and denied requests.
 //!
-//! Each request has a trace, in which handlers note its user, key and size. Traces are counted only while a measurement is in
-//! progress, so that each measurement can have a prefix of its own.
+//! Each request has a trace, in which handlers record its user, key and size. Traces are counted only while a measurement is in
+//! progress, so that each measurement can choose its own key prefix.
 //!
 //! # Invariants
-//! No value, password or token gets here, and nothing here becomes the label of a metric.
+//! No value, password or token is passed to this module, and nothing in it becomes the label of a metric.
 
 mod log;
 mod measurement;
@@ -25,13 +25,14 @@ use self::measurement::Measurement;
 use self::origin::Origin;
 use self::trace::Trace;
 
-/// Concurrent measurements on one node. It suffices for all that the clients of five members can start.
+/// The most measurements that may run on one node at a time. It is enough for all measurements that the clients of a five-member
+/// cluster can start.
 const MEASUREMENTS_MAX_COUNT: usize = 32;
 
 /// Open watches that are counted before other tasks get their turn.
 const WATCHES_STEP_COUNT: usize = 1_000;
 
-/// The requests of one node's clients.
+/// The load measurements in progress, the open watches, and the logs of slow and denied requests, for the clients of one node.
 #[derive(Debug, Default)]
 pub struct Traffic {
     measurements: Mutex<Vec<Weak<Mutex<Measurement>>>>,
@@ -61,7 +62,8 @@ impl Traffic {
             all.push(Arc::downgrade(&measurement));
         }
         tokio::time::sleep(form.duration()).await;
-        // Requests that end while the watches are counted go to an empty measurement, which is discarded.
+        // Swap in an empty measurement, which is discarded. It absorbs the requests that end while the open watches are being
+        // counted below.
         let mut ended = std::mem::replace(&mut *lock_anyway(&measurement), Measurement::new(form.prefix));
         self.count_watches(&mut ended).await;
         Some(ended.finish())

@@ -1,10 +1,11 @@
-//! Reads a request's body.
+//! Reads a request's body, and reserves memory for it.
 //!
-//! A small body arrives first, and then waits for its turn in the [input account](super::input), so its client cannot stall
-//! others. A large body waits for its memory as soon as its length is known, and then has to keep arriving ([`stalls`]).
+//! A small body is read first, and only then waits for memory in the [input account](super::input), so a slow client cannot
+//! stall others. A large body waits for its memory as soon as its length is known, and must then keep arriving ([`stalls`]).
 //!
-//! Behind a proxy, a body that waits unread can block the other bodies of its connection. Once that happens, the connection's large bodies
-//! are read before their turn and charged to the [open account](super::open), or refused if they do not fit.
+//! Behind a proxy, an unread body that waits for memory can block the other bodies on its connection. Once that happens, the
+//! connection's large bodies are read before they get their memory. Meanwhile they are charged to the [open
+//! account](super::open), or refused if they do not fit there.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -35,7 +36,8 @@ use crate::refusal::shortened;
 /// connection.
 const HTTP_DRAIN_MAX_BYTES: usize = 16 * 1024 * 1024;
 
-/// The most objects and commas that a task parses itself, in about a millisecond. JSON with more goes to another thread.
+/// Maximum number of objects and commas in JSON that is parsed in the request's own async task, which takes about a millisecond.
+/// JSON with more is parsed on another thread.
 const PARSE_IN_TASK_MAX_COUNT: usize = 2_048;
 
 /// A parsed body with its reserved memory. Keep `held` for as long as any data from `value` is in use.
@@ -55,7 +57,8 @@ impl<T: DeserializeOwned + Send + 'static> FromRequest<Arc<Shared>> for JsonBody
 
     async fn from_request(mut request: Request, shared: &Arc<Shared>) -> Result<Self, ApiError> {
         check_content_type(request.headers())?;
-        // A backup must be restorable whatever the settings of the cluster that made it were.
+        // A restore is subject to the highest limits that can be configured, because the backup may come from a cluster with
+        // higher limits than this one.
         let limits =
             if request.uri().path() == "/restore" { RequestLimits::CEILING } else { shared.request_limits() };
         let sender =
@@ -68,7 +71,8 @@ impl<T: DeserializeOwned + Send + 'static> FromRequest<Arc<Shared>> for JsonBody
         held.elements = elements::reserve(shared, &sender, elements).await?;
         held.is_large |= elements > FEW_OPERATIONS_MAX_COUNT;
         let value = parse_json(shared, bytes, |json| text::from_json(json).map_err(shortened)).await?;
-        // The request is authorized once more, because its sender could hold the last byte back until after a revocation.
+        // Authorize the request again now that its body has arrived. Otherwise a sender could delay the last byte until its
+        // permissions were revoked, and still be served.
         let route = request.extensions().get::<MatchedPath>().expect("a handler has a route");
         let policy = Policy::of_route(request.method(), route.as_str());
         if policy != Policy::ADMISSION {
@@ -126,8 +130,8 @@ impl RawBody {
         let body = std::mem::take(request.body_mut());
         match arrived {
             Some(Err(broken @ ApiError::BrokenBody { .. })) => Err(broken),
-            // The body is drained so that the client sees the refusal. HTTP/2 can usually just reset the stream, but HAProxy would pass on
-            // that reset instead of the refusal.
+            // Read and discard the rest of the body, so that the client receives the error response. With HTTP/2, resetting the
+            // stream is usually enough, but HAProxy would forward the reset instead of the error.
             Some(Err(refused))
                 if request.version() != Version::HTTP_2
                     || sender.connection.needs_read_ahead.is_cancelled()

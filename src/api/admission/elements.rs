@@ -1,10 +1,10 @@
 //! Counts the list elements of an encoded request, such as the operations of a transaction, without decoding it.
 //!
-//! An element has as few as two bytes on the wire, and hundreds once it is decoded. The count says how much memory a
-//! request must reserve before that, which is the second place at which it may wait.
+//! An element takes as few as two bytes on the wire, but hundreds once it is decoded. So a request reserves memory for the
+//! counted elements before it is decoded. This is the second of the four places at which a request may wait for admission.
 //!
 //! # Invariants
-//! Counting allocates nothing. Also for malformed input, a count is never lower than what the decoder builds.
+//! Counting allocates nothing. Even for malformed input, the count is never lower than the number of elements that the decoder builds.
 
 use std::sync::LazyLock;
 
@@ -21,7 +21,8 @@ use crate::auth::authenticate::Credentials;
 #[cfg(test)]
 mod tests;
 
-/// The most fields that a task decodes itself, in about a millisecond. A flat transaction within etcd's default limits has fewer.
+/// Maximum number of protobuf fields in a message that is decoded in the request's own async task, which takes about a
+/// millisecond. A transaction without nesting that is within etcd's default limits has fewer.
 pub(crate) const IN_TASK_MAX_FIELDS: usize = 4_096;
 
 /// The deepest nesting of messages that is scanned. prost 0.14 refuses more than 100 levels.
@@ -42,8 +43,10 @@ pub(crate) fn ensure_within_ceiling(count: usize) -> Result<(), KvError> {
     if count > max_ops { Err(KvError::TooManyOps { ops: count, max_ops }) } else { Ok(()) }
 }
 
-/// Reserves memory to decode `count` list elements, such as operations. It refuses a count above the fixed ceiling, or one that exceeds
-/// both the node's memory headroom and the largest transaction without nesting.
+/// Reserves memory to decode `count` list elements, such as operations.
+///
+/// Refuses a count above the fixed ceiling. Also refuses a count whose memory would exceed the node's headroom (its memory
+/// outside all budgets), unless a transaction without nesting may have that many elements.
 pub(crate) async fn reserve(
     shared: &Shared,
     sender: &Credentials,
@@ -53,7 +56,8 @@ pub(crate) async fn reserve(
         return Ok(None);
     }
     ensure_within_ceiling(count)?;
-    // A transaction's comparisons and its two branches may each reach the configured limit, even if that exceeds the headroom.
+    // A transaction has three lists: comparisons and two branches. Each may reach the configured limit on operations, even if
+    // decoding them takes more than the node's memory headroom.
     let flat_max_count = 3 * shared.request_limits().txn_ops_max_count;
     let max_ops = flat_max_count.max(shared.api.memory.headroom_bytes / OPERATION_BYTES);
     if count > max_ops {
@@ -62,7 +66,8 @@ pub(crate) async fn reserve(
     sender.deadline().suspend_for(Box::pin(shared.replies.reserve_operations(sender.flow(), count))).await
 }
 
-/// Where a protobuf message has lists: a row for its type, and one for each type that it can contain.
+/// Describes which fields of a protobuf message type are lists or nested messages. It has one row of such fields for the type
+/// itself, and one for each message type that it can contain.
 pub(crate) struct Shape(Vec<Vec<Field>>);
 
 /// A field that is a list or a message.
@@ -115,8 +120,8 @@ struct Scan<'s> {
 }
 
 impl Scan<'_> {
-    /// Reads fields until `end` bytes are left. As in prost, a field that is longer than its message is still read. Returns
-    /// nothing if the scan ends early.
+    /// Scans the fields of one message, until only `end` bytes of the input are left. As in prost, a field that runs past the
+    /// end of its message is still read. Returns `None` if the input is malformed or exceeds a limit of the scan.
     fn message(&mut self, row: usize, end: usize, depth: usize) -> Option<()> {
         let known = &self.shape.0[row];
         let mut open_groups = 0_usize;
@@ -162,7 +167,8 @@ pub(crate) fn count_in_json(json: &[u8]) -> usize {
     if !json.contains(&b'[') {
         return 0;
     }
-    // Each open array is a set bit, and each open object a clear one. The parser refuses more than 128 levels.
+    // `open` is a stack of bits: 1 for each open array, and 0 for each open object. 128 bits suffice, because the JSON parser
+    // refuses deeper nesting.
     let mut count = 0;
     let mut open = 0_u128;
     let mut is_in_string = false;

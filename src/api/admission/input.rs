@@ -1,11 +1,11 @@
-//! The account for the bodies of requests in flight, and the first place at which a request may wait.
+//! Limits the memory for the bodies of requests in flight. This input account is the first place at which a request may wait.
 //!
-//! A write keeps its body while it waits for the write window. So small writes, other small requests and large bodies
-//! each have a queue, and no number of writes can delay reads and lease renewals here.
+//! A write holds the memory of its body while it waits for its turn to be replicated (the write window). So small writes, other
+//! small requests and large bodies each have their own queue, and no number of writes can delay reads and lease renewals here.
 //!
 //! # Invariants
-//! - A body takes all of its memory at once. Bodies that each held a part could wait for each other for ever.
-//! - Each body counts as at least an equal share of its queue, which limits the number of requests in flight.
+//! - A body reserves all of its memory at once. Bodies that each held a part could deadlock while waiting for the rest.
+//! - Each body reserves at least a fixed share of its queue's memory, which limits the number of requests in flight.
 
 use std::pin::pin;
 
@@ -20,10 +20,11 @@ use crate::{Bounds, Shared};
 /// Longest body that counts as small. Small ones do not wait behind large ones.
 pub(super) const SMALL_MAX_BYTES: usize = 64 * 1024;
 
-/// Small bodies that may wait in each of their queues.
+/// Maximum number of small bodies that may wait for memory in each of the two queues for small requests.
 const SMALL_WAITING_MAX_COUNT: usize = 32_768;
 
-/// Large bodies that may wait. Their stream windows together stay below what HTTP/2 lets one connection leave unread.
+/// Maximum number of large bodies that may wait for memory. Even if each fills its HTTP/2 stream window, the unread bytes stay
+/// below the largest flow-control window that a connection can have.
 const LARGE_WAITING_MAX_COUNT: usize = 4_096;
 
 const _: () = assert!(
@@ -83,7 +84,7 @@ impl InputAccount {
 }
 
 impl Queue {
-    /// Waits for the memory of a body of `bytes`, of which `read_bytes` were read already.
+    /// Waits until `bytes` of memory are free for a body, and reserves them. `read_bytes` of the body have been read already.
     pub(crate) async fn reserve(
         &self,
         shared: &Shared,
@@ -94,7 +95,8 @@ impl Queue {
         let amount = bytes.max(self.share_bytes);
         let mut permit = self.turns.try_acquire(amount);
         if permit.is_none() {
-            // While the body waits, its client may fill the stream's window.
+            // While the request waits, its client can keep sending until the HTTP/2 stream window is full, so those buffered
+            // bytes are charged too.
             let buffered_bytes = bytes.min(read_bytes + shared.api.memory.stream_window_bytes);
             let _buffered = shared.open.charge(
                 &sender.connection,
@@ -120,14 +122,15 @@ impl BodyBudget {
         self.bytes.keep(bytes.max(self.share_bytes));
     }
 
-    /// Moves a body of `bytes` to the account for open calls, because its call may last for hours, as a wait for a lock does.
+    /// Releases a body's memory in its queue, and charges the body of `bytes` to the account for open calls instead. This is for
+    /// calls that may last for hours, such as a wait for a lock.
     pub(crate) fn leave_queue(
         &mut self,
         shared: &Shared,
         sender: &Credentials,
         bytes: usize,
     ) -> Result<Charge, ApiError> {
-        // The decoded request can take as much again as the body.
+        // Charge twice the body's length, because the decoded request can take as much memory as the body itself.
         let charge = shared.open.charge(&sender.connection, Priority::Stream, 2 * bytes)?;
         self.bytes.keep(0);
         Ok(charge)

@@ -1,12 +1,12 @@
-//! The account for what clients keep open: connections, calls, watches, and the bytes that are buffered for them.
+//! Counts and limits the memory of what clients keep open: connections, calls, watches, and the bytes that are buffered for them.
 //!
-//! Nothing waits for this account, because a waiting call takes memory too. As the account fills, it refuses one
-//! [`Priority`] after the other. Each connection also has an allowance of its own, so a client with a few small calls is
-//! served however full the account is.
+//! A charge to this account succeeds or fails at once, because a waiting call would take memory too. As the account fills, it
+//! refuses the lowest [`Priority`] first. Each connection also has a small allowance of memory to itself, so a client with a few
+//! small calls is served however full the account is.
 //!
 //! # Invariants
-//! - The charges together stay within the account's capacity.
-//! - Connections and streams may idle for ever, so they always leave room for writes.
+//! - The sum of all charges stays within the account's capacity.
+//! - Connections and streams may stay idle for ever, so they are refused while there is still memory left for writes.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,35 +18,39 @@ use tokio::time::Instant;
 use crate::error::ApiError;
 use crate::server::connection::Connection;
 
-/// What a connection takes: its buffers, its task and its allowance. With TLS, an idle one uses about three quarters of that.
+/// The memory that is charged for each connection: its buffers, its task and `ALLOWANCE_BYTES`. An idle TLS connection uses
+/// about three quarters of this.
 pub(crate) const CONNECTION_BYTES: usize = 36 * 1024 + ALLOWANCE_BYTES;
 
 /// The memory that each connection may still use while the shared account is full: two small calls, or a stream with a watch.
 const ALLOWANCE_BYTES: usize = 16 * 1024;
 
-/// What a call takes beside its headers: its future, its HTTP/2 stream, and a short body or reply.
+/// The memory that is charged for each call in addition to its headers: its future, its HTTP/2 stream, and a short body or reply.
 pub(crate) const CALL_BYTES: usize = 7 * 1024;
 
 /// The memory that a stream takes in addition to that of a call: its state, and a few short messages.
 pub(crate) const STREAM_BYTES: usize = 6 * 1024;
 
-/// The account's capacity divided by this is the reserve that each of the four highest priorities keeps from all lower ones.
+/// Each of the four highest priorities has a reserve of memory that lower priorities cannot use. Its size is the account's
+/// capacity divided by this number.
 const RESERVE_DIVISOR: usize = 64;
 
-/// The most memory that one priority keeps from all lower ones. It holds thousands of calls.
+/// Maximum size of the reserve that one priority has, and that lower priorities cannot use. It is enough for thousands of calls.
 const RESERVE_MAX_BYTES: usize = 16 * 1024 * 1024;
 
 /// The account's capacity divided by this is the memory for optional buffers, which only make things faster.
 const SPARE_DIVISOR: usize = 20;
 
-/// The account's capacity divided by this is the allowed number of refusals a second.
-/// h2 remembers a refused stream for five seconds, in half a kilobyte.
+/// Limits the rate of refusals: one refusal a second is allowed for each this many bytes of the account's capacity. Refusals
+/// take memory too, because h2 keeps half a kilobyte for five seconds for each refused stream.
 const BYTES_PER_REFUSAL: usize = 20 * 1024;
 
-/// Refusals may run this far ahead of their allowed rate before refused connections are paused. It is also about the longest pause.
+/// The burst that the rate limit on refusals tolerates, as a time at the allowed rate. Beyond it, each refusal pauses its
+/// connection. This is also about the longest pause.
 const REFUSAL_BURST: Duration = Duration::from_secs(2);
 
-/// How much of the account a charge may fill. The first variant is refused first.
+/// The priority of a charge, which decides how full the account may be for the charge to succeed. The variants go from the
+/// lowest priority, which is refused first, to the highest.
 #[derive(Clone, Copy)]
 pub(crate) enum Priority {
     /// The calls of connections on which no request was authorized yet, or which are beyond the limit on connections.
@@ -69,12 +73,13 @@ pub(crate) struct OpenAccount {
     /// The part of `used_bytes` that has the priority `Bulk`.
     used_bulk_bytes: Arc<AtomicUsize>,
     used_spare_bytes: Arc<AtomicUsize>,
-    /// The clock of the rate limit on refusals. Each refusal advances it, and pauses its connection if it is over `REFUSAL_BURST` ahead.
+    /// The state of the rate limit on refusals. Each refusal moves this time further into the future. If it is then more than
+    /// `REFUSAL_BURST` ahead of now, the refused connection is paused.
     refusals_end: Arc<Mutex<Instant>>,
     capacity_bytes: usize,
 }
 
-/// Bytes of the account or of an allowance, which are released when this is dropped.
+/// A number of bytes that are charged to the shared account, or to a connection's own allowance. Dropping it releases them.
 pub(crate) struct Charge {
     used_bytes: Arc<AtomicUsize>,
     used_bulk_bytes: Option<Arc<AtomicUsize>>,
@@ -146,7 +151,8 @@ impl OpenAccount {
         self.charge(connection, priority, CALL_BYTES + head_bytes)
     }
 
-    /// How far a priority may fill the account with other things than writes. A flood of writes therefore locks out no new connection.
+    /// The limit on the account's usage for a charge of this priority, not counting the memory of writes (`Priority::Bulk`).
+    /// Writes are left out so that a flood of them does not lock out new connections.
     pub(crate) fn idle_limit_bytes(&self, priority: Priority) -> usize {
         match priority {
             Priority::Stream => self.limit_bytes(Priority::Bulk) - 3 * self.reserve_bytes(),

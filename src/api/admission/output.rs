@@ -54,7 +54,8 @@ pub(crate) async fn write_out<T: Send + 'static>(
     runtime::blocking(work).await.map_err(|ended| KvError::Stopping { reason: ended.to_string() })
 }
 
-/// Charges a long reply to a GET, such as the metrics, unless its memory is reserved. A GET changes nothing, so it may be refused.
+/// Charges the memory of a long reply to a GET, such as the metrics page, unless that memory is already reserved. If the charge
+/// fails, the request is refused after its handler has run, which is safe because a GET changes nothing.
 pub(crate) fn charge_report(
     shared: &Shared,
     sender: &Credentials,

@@ -41,15 +41,17 @@ const UNCHARGED_PIECE_MAX_BYTES: usize = 2 * 1024;
 /// The memory that a chunk of a reply takes in h2's send queue, in addition to its bytes.
 const PIECE_OVERHEAD_BYTES: usize = 512;
 
-/// Checks after which a stalled reply is dropped although nobody waits for its memory: five minutes. A reply whose revision
-/// was compacted meanwhile keeps the state's file from reusing pages.
+/// Number of stall checks (five minutes) after which a stalled reply is dropped even if no request waits for its memory. If the
+/// reply's revision was compacted meanwhile, the reply prevents the state's database file from reusing pages.
 const IDLE_CHECKS_MAX_COUNT: u32 = 1_200;
 
-/// The extension that marks the response of a stream. A stream may pause for as long as nobody needs its memory.
+/// The response extension that marks a streaming response. Its client may stop reading for as long as no other request needs the
+/// stream's memory.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Streamed {
     Messages,
-    /// Lines of etcd's gateway. With HTTP/1.1 they are not split, because some clients parse them chunk by chunk.
+    /// JSON lines from etcd's gateway. With HTTP/1.1 a line is not split across chunks, because some clients parse each chunk by
+    /// itself.
     Lines,
 }
 
@@ -58,14 +60,16 @@ pub(crate) type Unsent = Mutex<Vec<Weak<Mutex<Transfer>>>>;
 
 /// The body of any response of the client port.
 pub(crate) enum Sending {
-    /// A short reply. The charge of its call passes to its first bytes, which h2 may keep after the body has ended.
+    /// A short reply, with the memory charge of its call. The charge is attached to the reply's first bytes, because h2 may
+    /// still buffer them after the body has ended.
     Short(Body, Option<Charge>),
     InPieces(Arc<Mutex<Transfer>>),
 }
 
 /// A long reply or a stream, which is handed to its connection in chunks.
 ///
-/// A chunk must not refer to it: h2 drops chunks under its connection's lock, which the body of a stream takes too.
+/// A chunk must not hold a reference to its `Transfer`. h2 drops chunks while it holds the connection's lock, and the body of a
+/// stream takes that same lock.
 pub(crate) struct Transfer {
     shared: Arc<Shared>,
     flow: Flow,
@@ -93,11 +97,13 @@ struct Progress {
     checks_count: u32,
     /// Whether the reply is in the list for the next stall check, [`Unsent`].
     is_listed: bool,
-    /// Closes once the connection has sent the one chunk that a reply may queue without charging its memory.
+    /// Tracks the one chunk that a reply may queue without charging its memory. The channel closes once the connection has sent
+    /// that chunk.
     uncharged: Option<oneshot::Receiver<()>>,
 }
 
-/// Makes a response hold the charge of its call, and the [`ReplyShare`] among its extensions, until it is sent.
+/// Prepares a response for sending. The response keeps its memory reserved until it is sent: both `call`, the charge for the
+/// call itself, and any [`ReplyShare`] among its extensions.
 pub(crate) fn send(
     shared: Arc<Shared>,
     flow: Flow,
@@ -189,7 +195,8 @@ fn poll_piece(transfer: &Arc<Mutex<Transfer>>, context: &mut Context<'_>) -> Pol
     Poll::Ready(Some(Ok(Frame::data(piece))))
 }
 
-/// Lists a reply for the next stall check. The first one in the list schedules that check, so idle streams need no timer.
+/// Adds a reply to the list for the next stall check. The check is scheduled only when the first reply is added, so idle streams
+/// need no timer.
 fn check_soon(shared: &Arc<Shared>, transfer: &Arc<Mutex<Transfer>>) {
     let mut unsent = lock_anyway(&shared.unsent);
     unsent.push(Arc::downgrade(transfer));
@@ -201,7 +208,8 @@ fn check_soon(shared: &Arc<Shared>, transfer: &Arc<Mutex<Transfer>>) {
     }
 }
 
-/// Drops the stalled replies whose memory is needed, and those other than streams that have stalled beyond `IDLE_CHECKS_MAX_COUNT`.
+/// Runs one stall check: drops each reply whose client has stopped reading, if other requests need its memory. A reply that is
+/// not a stream is also dropped once it has stalled for more than `IDLE_CHECKS_MAX_COUNT` checks.
 fn check(shared: &Arc<Shared>) {
     let unsent = std::mem::take(&mut *lock_anyway(&shared.unsent));
     for transfer in unsent.iter().filter_map(Weak::upgrade) {
@@ -227,7 +235,8 @@ fn must_give_way(shared: &Shared, is_stream: bool, checks_count: u32) -> bool {
         _ if checks_count <= STALLED_CHECKS_COUNT => false,
         // A stream's unread messages are charged to the open account, so a stalled stream is dropped once that account refuses writes.
         _ if is_stream && is_refused(Priority::Bulk) => true,
-        // A line of the gateway waits for spare memory, which both replies and streams can hold.
+        // A JSON line of etcd's gateway is waiting for memory from the `spare` pool. Both replies and streams can hold that
+        // memory, so either kind is dropped.
         _ if shared.replies.spare.has_waiter_of(|_| true) => true,
         Some(service) if is_stream => service.replica.reader().is_short_of_event_memory(),
         _ => shared.replies.is_short() || is_refused(Priority::Call) || checks_count > IDLE_CHECKS_MAX_COUNT,

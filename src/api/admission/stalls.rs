@@ -1,8 +1,8 @@
-//! Makes a body that has stopped arriving give its memory to the requests that wait for it.
+//! Detects request bodies that have stopped arriving, and frees their memory for the requests that wait for it.
 //!
-//! A body arrives in steps of [`STEP_BYTES`], and is stalled after three seconds without one. But HTTP/2 clients send their bodies in
-//! turn, so on a narrow link a body may wait much longer. While its connection is busy and no later body has overtaken it, it
-//! therefore gives way only to other connections.
+//! A body is stalled if three seconds pass before its next [`STEP_BYTES`] have arrived. But an HTTP/2 client interleaves its
+//! bodies, so on a slow link a body may wait much longer for its turn. So while its connection is busy and no later body has
+//! overtaken it, a stalled body gives up its memory only to requests of other connections.
 
 use std::time::Duration;
 
@@ -15,16 +15,19 @@ pub(super) const STEP_BYTES: usize = 16_000;
 
 pub(super) const CHECK_INTERVAL_MS: u64 = 250;
 
-/// Checks without a step after which a body is stalled. Checks are counted, so that a pause of this node counts only once.
+/// Number of checks after which a body is stalled, if its next `STEP_BYTES` have not arrived. Checks are counted instead of
+/// elapsed time, so that a long pause of this node counts as only one check.
 pub(super) const STALLED_CHECKS_COUNT: u32 = 12;
 
-/// Stall checks for which traffic of other bodies on its connection extends a body's deadline. They take two minutes, in which 900 bodies
-/// can each send a frame at 1 Mbit/s.
+/// Maximum number of stall checks (two minutes) during which a body's deadline is extended because other bodies are arriving on
+/// its connection. In that time, 900 bodies can each send one frame at 1 Mbit/s.
 const TURN_CHECKS_MAX_COUNT: u32 = 480;
 
-/// Runs while a body's next `STEP_BYTES` are awaited, and extends its deadline while the connection is busy with other bodies.
+/// Watches a request body for a stall, while the caller waits for the body's next `STEP_BYTES`. It extends the request's
+/// deadline while other bodies are arriving on the same connection.
 ///
-/// Returns an error once the body holds memory (`has_memory`) that it must release to a waiting request. Otherwise it never returns.
+/// Returns an error if the body has stalled while it holds memory (`has_memory`) that another request waits for. Otherwise it
+/// never returns.
 pub(super) async fn must_give_way(shared: &Shared, sender: &Credentials, has_memory: bool) -> ApiError {
     let pool = &shared.input.large.turns;
     let inflow = &sender.connection.inflow;
@@ -46,7 +49,8 @@ pub(super) async fn must_give_way(shared: &Shared, sender: &Credentials, has_mem
             pool.note_progress();
         }
         let stalled_count = checks_count - excused_count;
-        // HAProxy forwards frames in order, so an unread body that waits for memory may be blocking this one. Reading ahead unblocks it.
+        // HAProxy forwards frames in order, so this body may be stuck behind another body of the same connection, which is
+        // unread because it waits for memory. Make the connection read its waiting bodies early, which unblocks this one.
         if stalled_count >= STALLED_CHECKS_COUNT / 2 && pool.has_waiter_of(|flow| flow == sender.flow()) {
             sender.connection.needs_read_ahead.cancel();
         }

@@ -1,12 +1,12 @@
-//! Keeps writes waiting at the client port, before their deadline starts, while the cluster has enough of them in flight.
+//! Limits the bytes of writes that this node has in flight. Further writes wait at the client port, before their deadline starts.
 //!
-//! All that is in flight is ahead of the next client's write: on the wire, in the log and on each disk. So a node admits
-//! only a window of bytes, which follows the latency of its writes (`sizing.rs`). Small and large writes have a window each.
+//! Every write in flight delays the next client's write: on the wire, in the log and on each disk. So a node admits only a
+//! window of bytes, whose size adapts to the latency of its writes (`sizing.rs`). Small and large writes have separate windows.
 //!
 //! # Invariants
 //! - A write that is refused or cancelled while it waits was not sent.
-//! - While this node has a leader, a write that is large or had to wait counts until it ends, even if its caller has gone.
-//!   Otherwise a client with a short timeout could send faster than the cluster commits.
+//! - While this node has a leader, a write that is large or had to wait counts against the window until it ends, even if its
+//!   caller has gone. Otherwise a client with a short timeout could send faster than the cluster commits.
 
 mod sizing;
 
@@ -29,7 +29,7 @@ use crate::Shared;
 use crate::auth::authenticate::Credentials;
 use aspen_store::memory::fair_queue::{FairQueue, Permit};
 
-/// Pause between two checks for a leader by a write that waits. Thousands may wait.
+/// Interval at which a waiting write checks whether this node has a leader. It is long because thousands of writes may be waiting.
 const LEADER_CHECK_INTERVAL_MS: u64 = 500;
 
 /// A node's two limits on the bytes of writes in flight: one for small writes, and one for large ones.
@@ -67,7 +67,8 @@ impl Window {
         let began = Instant::now();
         let in_flight_bytes = self.queue.usage().amount;
         let written = write().await;
-        // Other errors may be raised before the write leaves this node, so their latency says nothing about the cluster.
+        // Only a success or an unknown outcome is measured. Other errors may be raised before the write leaves this node, so
+        // their latency says nothing about the cluster.
         if matches!(written, Ok(_) | Err(KvError::OutcomeUnknown { .. })) {
             self.adjust(|sizing| {
                 sizing.note(Sample { bytes, in_flight_bytes, began, took: began.elapsed() });

@@ -14,7 +14,7 @@ use super::authenticate::{Caller, Who};
 use crate::Shared;
 use crate::error::ApiError;
 
-/// Records the operations of one sender.
+/// Writes the operations of one sender to the audit log.
 pub(crate) struct Audit {
     /// Absent with the backend hiqlite, which has no audit log.
     service: Option<Services>,

@@ -18,15 +18,16 @@ use crate::{ApiState, Shared};
 use aspen_access::looks_like_client_token;
 use aspen_store::memory::fair_queue::Flow;
 
-/// Headers that proxies add. With one of them, the Unix user who owns the client's socket runs the proxy, and may not be the sender.
+/// Headers that show that a proxy has forwarded a request. The Unix user who owns the client's socket is then the user who runs
+/// the proxy, and may not be the real sender.
 const PROXY_HEADERS: [&str; 4] = ["forwarded", "x-forwarded-for", "x-real-ip", "via"];
 
 /// What a request's headers and connection say about its sender, and about how it wants to be served.
 #[derive(Clone)]
 pub(crate) struct Credentials {
     token: Option<Arc<[u8]>>,
-    /// When the token arrived. The expiry of a user's token is checked against this time, because streams and waiting locks identify
-    /// their sender again after each change of users, and outlive the token.
+    /// When the request arrived with its token. The expiry of a user's token is checked against this time, not the current time.
+    /// Streams and waits for locks may outlive their token, and they check it again after each change of users.
     arrived_at_ms: u64,
     pub(crate) connection: Arc<Connection>,
     pub(crate) trace: Arc<Trace>,
@@ -34,7 +35,8 @@ pub(crate) struct Credentials {
     pub(crate) proxy: Option<&'static str>,
     /// Whether the client wants an error, instead of possibly stale data, if this node has no leader.
     pub(crate) needs_leader: bool,
-    /// The time after which the client gives up. It is read only for methods that need no credentials.
+    /// The client's own timeout for the request. It is read from the headers only for methods that need no credentials, such as
+    /// logins.
     pub(crate) timeout: Option<Duration>,
 }
 
@@ -91,10 +93,11 @@ impl Credentials {
     }
 }
 
-/// The token in a header, which has it bare, after `Bearer`, or as the password of basic authentication.
+/// Extracts the token from a header's value. The token is the whole value, follows `Bearer`, or is the password of basic
+/// authentication.
 ///
-/// Many monitors can send only the last. Other routes do not take it, because a browser that has once sent it would add it to
-/// the requests of any web page.
+/// Basic authentication is accepted only if `path` is a monitoring route, because many monitoring tools can send nothing else.
+/// Other routes do not accept it: a browser that has once sent the password would add it to the requests of any web page.
 fn token_in(header: &[u8], path: &str) -> Arc<[u8]> {
     let after = |scheme: &str| {
         let (start, rest) = header.split_at_checked(scheme.len())?;
@@ -164,7 +167,8 @@ impl Caller {
         self.user().is_some() || self.clients().next().is_some()
     }
 
-    /// The clients whose permissions the request needs: that of its token, and that of its connection.
+    /// The clients that must each be permitted to make the request: the client whose token it carries, and the client whose
+    /// `aspen connect` tunnel it came through. Either may be absent.
     pub(crate) fn clients(&self) -> impl Iterator<Item = &Arc<Client>> {
         let own = if let Who::Client(client) = &self.who { Some(client) } else { None };
         own.into_iter().chain(&self.through)
@@ -204,8 +208,8 @@ impl Shared {
         Ok(Caller { who, through, auth_revision: mark.revision, credentials: credentials.clone() })
     }
 
-    /// Returns a future that ends once the node's or client's token of a request is revoked. Streams check the token of a
-    /// user by themselves, when users or roles change.
+    /// Returns a future that completes once the request's token is revoked, if that is a node's or a client's token. Users'
+    /// tokens are not covered: streams check those themselves, whenever users or roles change.
     pub(crate) fn revocation(&self, credentials: &Credentials) -> impl Future<Output = ()> + use<> {
         let access = self.api.access.clone();
         let mut conditions = self.conditions();

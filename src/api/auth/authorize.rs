@@ -17,12 +17,13 @@ use crate::error::ApiError;
 use crate::server::connection::Channel;
 use crate::server::peer_uid::is_operator;
 
-/// Time that a diagnostic request waits for permissions from a leader that may have just failed. `aspen status` gives a node two
-/// seconds, in which the node also waits for the reports of other members.
+/// Time that a diagnostic request waits for the current permissions from the leader, which may have just failed. It is short
+/// because `aspen status` gives a node only two seconds, in which the node must also collect the other members' reports.
 const DIAGNOSIS_LEADER_WAIT_MS: u64 = 750;
 
-/// Time that a repair request, such as a forced election, waits for the leader's permissions before this node uses its own. A paused or
-/// restarted member finds the leader sooner. A request with a body waits twice, which must fit in one attempt of a client.
+/// Time that a repair request, such as a forced election, waits for the current permissions from the leader. After that, this
+/// node uses its own copy. The time is long enough for a paused or restarted member to find the leader. A request with a body is
+/// authorized twice, so twice this time must fit in one attempt of a client.
 const REPAIR_LEADER_WAIT_MS: u64 = 2_000;
 
 const _: () = assert!(2 * REPAIR_LEADER_WAIT_MS < aspen_model::limits::CLIENT_ATTEMPT_TIMEOUT_MS);
@@ -43,7 +44,8 @@ impl Shared {
         Ok(result)
     }
 
-    /// Identifies a sender by permissions that are as recent as the policy requires, and refuses one that it excludes.
+    /// Identifies the sender of a request, and refuses it unless the policy allows it. If the policy requires that, the current
+    /// permissions are first fetched from the leader.
     pub(crate) async fn authorize(
         &self,
         Policy(audience, class): Policy,
@@ -141,7 +143,8 @@ impl Shared {
     }
 }
 
-/// Asks the leader for the current users, roles and clients, as far as `class` requires. Only `Read` and `Change` fail without them.
+/// Asks the leader for the current users, roles and clients. `class` decides whether to ask, and how long to wait. If the leader
+/// does not answer, this fails only for `Class::Read` and `Class::Change`.
 async fn refresh_permissions(service: &Services, class: Class) -> Result<(), KvError> {
     let refresh = service.leader_reads.refresh();
     let wait_ms = match class {

@@ -41,11 +41,12 @@ const CHECK_INTERVAL_MS: u64 = 200;
 /// Pause between two polls of the members while nothing changes here, and after a failure.
 const POLL_INTERVAL_MS: u64 = 2_000;
 
-/// The most changes of users and roles that one round writes. Rounds are short because only the next one sees reloaded settings.
+/// Maximum number of changes to users and roles that one round writes. It keeps rounds short, because reloaded settings take
+/// effect only in the next round.
 const ROUND_CHANGES_MAX_COUNT: usize = 256;
 
-/// Longest time for which hashing is deferred while the cluster is still at version 1, as a new one briefly is. That version hashes with
-/// Argon2, which etcd cannot verify after an export.
+/// Longest time for which password hashing is deferred while the cluster version is still 1, as it briefly is in a new cluster.
+/// At version 1, passwords are hashed with Argon2, which etcd cannot verify if the data is later exported to it.
 const FIRST_VERSION_WAIT_MS: u64 = 10_000;
 
 const SOURCE: &str = "declared_users";
@@ -189,7 +190,7 @@ impl Rounds {
         for (revision, change) in (stored.revision..).zip(changes.take(ROUND_CHANGES_MAX_COUNT)) {
             self.write(revision, change).await?;
         }
-        // Hashing is slow, so it comes after the writes, whose plan would otherwise become outdated.
+        // Hash only after the writes. Hashing is slow, and the planned changes could become outdated meanwhile.
         let version = replica.reader().cluster_version()?;
         let waited = self.first_round_at.get_or_insert_with(Instant::now).elapsed();
         if version > ClusterVersion::FIRST || waited > Duration::from_millis(FIRST_VERSION_WAIT_MS) {
@@ -204,7 +205,8 @@ impl Rounds {
         let record = self.services.replica.audit_record("settings", action, &detail).done();
         let request = Request {
             auth_revision: Some(auth_revision),
-            // This makes members refuse the change at any other auth revision, even while authentication is off.
+            // This flag makes members refuse the change unless the auth revision is still `auth_revision`, even while
+            // authentication is off.
             is_of_client: true,
             audit: Some(Box::new(record.clone())),
             ..Request::new(Op::Auth(AuthChange::new(change)))
@@ -215,7 +217,8 @@ impl Rounds {
     }
 }
 
-/// Whether an error means only that the node is joining, catching up, without a leader or stopping. It then needs no doctor's finding.
+/// Whether an error means only that the node is joining, catching up, without a leader or stopping. `aspen doctor` need not
+/// report such an error.
 fn awaits_cluster(refusal: &Refusal) -> bool {
     matches!(
         refusal,

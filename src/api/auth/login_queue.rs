@@ -1,7 +1,8 @@
-//! The order in which logins have their passwords checked.
+//! Decides the order in which logins have their passwords checked.
 //!
-//! Addresses take turns, and all unknown addresses together count as one. So neither a fleet that restarts nor a flood of
-//! guesses keeps other clients from logging in. A login whose client has gone leaves the queue, and costs no hash.
+//! Client addresses take turns, and all addresses that have not authenticated recently share a single turn. So neither a fleet
+//! of restarting clients nor a flood of password guesses keeps other clients from logging in. If a client gives up, its login
+//! leaves the queue without being hashed.
 
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
@@ -15,10 +16,12 @@ use super::password::HASHINGS_MAX_COUNT;
 use crate::LOGINS_MAX_COUNT;
 use aspen_store::memory::fair_queue::{FairQueue, Flow, Permit};
 
-/// Longest wait for a turn, which keeps an unauthenticated connection open. At 100 ms for a hash, it suffices for 6,000 logins.
+/// Longest time that a login waits for its turn, during which it keeps an unauthenticated connection open. At 100 ms for each
+/// hash, this is enough for a queue of 6,000 logins.
 const LOGIN_WAIT_MS: u64 = 300_000;
 
-/// Pause between two checks whether a client has authenticated from the address of a waiting login. Thousands may wait.
+/// Interval at which a waiting login checks whether any client has meanwhile authenticated from its address. It is long because
+/// thousands of logins may be waiting.
 const KNOWN_CHECK_INTERVAL_MS: u64 = 500;
 
 const UNKNOWN_SOURCES: Flow = Flow(0);

@@ -1,8 +1,8 @@
 //! Hashes and verifies passwords.
 //!
-//! etcd verifies only bcrypt, so a new password gets bcrypt where it can: it then also works in an etcd that is restored
-//! from this cluster. Argon2 is for passwords that bcrypt would truncate, and for clusters with a member that verifies
-//! nothing else.
+//! A new password is hashed with bcrypt if possible. etcd verifies only bcrypt, so the password then also works in an etcd that
+//! is restored from this cluster. Argon2 is used for passwords that bcrypt would truncate, and in clusters with a member that
+//! can verify only Argon2.
 
 use argon2::Argon2;
 use argon2::password_hash::phc::PasswordHash;
@@ -13,8 +13,8 @@ use bytes::Bytes;
 use tokio::sync::Semaphore;
 use tonic::Status;
 
-/// Passwords that are hashed at a time. Each takes a core for a moment, and 19 MiB with Argon2, and unauthenticated
-/// clients may ask for it.
+/// Maximum number of passwords that are hashed concurrently. Each hash occupies a core for a moment, and takes 19 MiB with
+/// Argon2. Unauthenticated clients can cause this work by trying to log in.
 pub(super) const HASHINGS_MAX_COUNT: usize = 2;
 
 static HASHINGS: Semaphore = Semaphore::const_new(HASHINGS_MAX_COUNT);
@@ -22,7 +22,8 @@ static HASHINGS: Semaphore = Semaphore::const_new(HASHINGS_MAX_COUNT);
 /// The work factor of new bcrypt hashes, which is etcd's default.
 const BCRYPT_COST: u32 = 10;
 
-/// Highest cost of a hash that is verified. It takes several seconds, and each step doubles that, while other logins wait.
+/// Highest bcrypt cost of a stored hash that this node verifies. Verifying at this cost takes several seconds, during which
+/// other logins wait, and each higher cost doubles the time.
 const BCRYPT_MAX_COST: u32 = 16;
 
 /// bcrypt ignores input beyond this length, which includes the password's terminating zero.
@@ -72,7 +73,7 @@ pub(crate) fn is_bcrypt(hash: &[u8]) -> bool {
 
 async fn off_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Status> {
     let permit = HASHINGS.acquire().await.expect("the semaphore is never closed");
-    // The work goes on if the client gives up, so it holds the permit.
+    // The blocking work owns the permit, because the work continues even if the client gives up.
     let done = runtime::blocking(move || {
         let _permit = permit;
         work()
@@ -102,7 +103,8 @@ fn verify_now(password: &str, hash: &[u8], version: ClusterVersion) -> bool {
     } else if let Ok(hash) = PasswordHash::new(hash) {
         return Argon2::default().verify_password(password.as_bytes(), &hash).is_ok();
     }
-    // Hashing takes as long as verifying, so the response time does not reveal which users exist.
+    // There is no usable hash, for example because the user does not exist. Hash the password anyway: that takes as long as
+    // verifying, so the response time does not reveal which users exist.
     hash_now(password, rand::random(), version).ok();
     false
 }

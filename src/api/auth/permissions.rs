@@ -1,9 +1,11 @@
 //! Decides which keys the sender of a request may read and write.
 //!
 //! # Invariants
-//! - Permissions are checked at one auth revision. A write is refused if it is applied at another, and a read is checked
-//!   again once it is done, because this node may have lagged behind a change of permissions when the read began.
-//! - A client has its own permissions, whether authentication is on or off.
+//! - Permissions are checked at one auth revision (the revision of users and roles). A write is refused if the auth revision has
+//!   changed by the time it is applied. A read is checked again once it is done, because this node may have lagged behind a
+//!   change of permissions when the read began.
+//! - A client (an identity that is admitted by its own key or token, unlike an etcd user) has its own permissions, whether
+//!   authentication is on or off.
 
 use std::collections::BTreeSet;
 
@@ -23,13 +25,15 @@ use super::authenticate::{Caller, Who};
 use crate::Shared;
 use crate::refusal::{Denied, Refusal};
 
-/// Bytes of a key that a denial quotes.
+/// Maximum number of bytes of a key that a permission error quotes.
 const QUOTED_KEY_MAX_BYTES: usize = 200;
 
-/// Attempts to check a lease while the caller's permissions keep changing.
+/// Maximum number of attempts to check a caller's access to a lease's keys. The check is repeated if the caller's permissions
+/// change while it runs.
 const LEASE_CHECKS_MAX_COUNT: usize = 3;
 
-/// Leases whose keys are checked concurrently for a list of leases. Their reads share a thread switch, and delay other reads little.
+/// Number of leases whose keys are checked for permissions concurrently when leases are listed. The reads of one batch share a
+/// switch to another thread, and are few enough to delay other reads little.
 const LISTED_LEASES_BATCH_COUNT: usize = 32;
 
 impl Caller {
@@ -163,7 +167,8 @@ impl Shared {
         if allowed? { Ok(()) } else { Err(denied_user(user, describe_attempt(range, access))) }
     }
 
-    /// Checks keys of a lease. The caller has not named them, so a denial must not reveal them.
+    /// Refuses a caller who lacks this access to `range`, which holds keys of a lease. The caller has not named these keys, so
+    /// the error must not reveal them.
     pub(crate) fn ensure_may_for_lease(
         &self,
         caller: &Caller,
@@ -178,8 +183,8 @@ impl Shared {
         })
     }
 
-    /// Refuses the stored reply of a session if it has a key that the caller may not read. A session has no owner, so the
-    /// reply may be that of another client's request.
+    /// Refuses to return a session's stored reply to a retried write, if the reply has a key that the caller may not read. A
+    /// session has no owner, so the reply may belong to another client's request.
     pub(crate) fn ensure_may_replay(&self, caller: &Caller, reply: &Reply) -> Result<(), Refusal> {
         let mut keys: Vec<&KeyValue> = Vec::new();
         match &reply.outcome {
@@ -213,7 +218,8 @@ impl Shared {
             Some(Op::LeaseGrant(_)) => self.ensure_writer(caller)?,
             Some(Op::LeaseRevoke(revoke)) => {
                 self.ensure_writer(caller)?;
-                // A revocation deletes keys, so this node must know all of them.
+                // Revoking a lease deletes its keys. Catch up with the leader first, so that the permission check sees all of
+                // those keys.
                 Box::pin(self.service()?.state.catch_up()).await?;
                 leases.insert(revoke.id);
             }
@@ -252,7 +258,8 @@ impl Shared {
         for _ in 0..LEASE_CHECKS_MAX_COUNT {
             let keys = Box::pin(self.service()?.leases.sample_keys(lease, granted.clone())).await?;
             keys.into_iter().map(KeyRange::key).try_for_each(ensure)?;
-            // The keys were sampled for the ranges in `granted`, so the check is repeated if the caller's ranges have changed meanwhile.
+            // `sample_keys` returns only enough keys to decide whether the ranges in `granted` cover the lease. So repeat the
+            // check if the caller's ranges have changed meanwhile.
             if std::mem::replace(&mut granted, self.granted_ranges(caller, access)?) == granted {
                 return Ok(());
             }
@@ -281,7 +288,7 @@ impl Shared {
         if reads { self.ensure_may_read(caller, range) } else { Ok(()) }
     }
 
-    /// Checks the key of a put, and adds its lease to those that are yet to be checked.
+    /// Checks that the caller may do a put on its key. Adds the put's lease to `leases`, whose keys are checked later.
     fn ensure_may_put(
         &self,
         caller: &Caller,

@@ -1,12 +1,15 @@
-//! The policy of every route of both APIs: who may call it, and how recent the member's permissions must be.
+//! The policy of every route of Aspen's own API and of etcd's: who may call the route, and how up to date this member's copy of
+//! the permissions must be.
 //!
 //! # Invariants
-//! A route that is not listed is for administrators whom the leader has confirmed, so a new one is never open by mistake.
+//! A route that is not listed is only for administrators, whose permissions the leader must confirm. So a new route is never
+//! open by mistake.
 
 use aspen_store::mvcc::auth::Access;
 use axum::http::Method;
 
-/// The routes of monitors. They take basic authentication, and are served even on connections beyond the limit.
+/// The routes for monitoring tools. They accept basic authentication, and are served even when the node has reached its limit on
+/// connections.
 pub(crate) const MONITORING_PATHS: [&str; 4] = ["/health", "/metrics", "/iroh-metrics", "/activity"];
 
 /// What [`super::authorize`] enforces for one route.
@@ -22,7 +25,7 @@ pub(crate) enum Audience {
     Admitted,
     /// Every user and client, and every admitted sender while authentication is off.
     Users,
-    /// [`Self::Users`], for a method that shows a user or a role. The handler decides which ones the sender may see.
+    /// Like [`Self::Users`], for a method that shows a user or a role. The handler decides which users and roles the sender may see.
     Accounts,
     /// [`Self::Users`], but a user needs the role root, and a client needs this access to all keys.
     AllKeys(Access),
@@ -30,41 +33,47 @@ pub(crate) enum Audience {
     Root,
     /// [`Self::Users`], and also [`Self::Operators`], who need the route for a backup.
     UsersOrOperators,
-    /// [`Self::Root`], and those of [`Self::Operators`] who may read all keys, and so can write a backup chain.
+    /// The senders of [`Self::Root`], and those senders of [`Self::Operators`] who may read all keys. Reading all keys is what
+    /// it takes to write a backup chain (a continuous backup).
     RootOrChainWriters,
-    /// The bearer of the node's token, and users and clients with the role root. While authentication is off, a node
-    /// without a token also accepts its machine's operators.
+    /// The bearer of the node's token, and users and clients with the role root. While authentication is off, a node without a
+    /// token also accepts its machine's operators: root, and the Unix user who runs the node.
     Administrators,
-    /// [`Self::Administrators`], but the machine's operators are also accepted while authentication is on.
+    /// Like [`Self::Administrators`], but root and the Unix user who runs the node are accepted even while authentication is on.
     Operators,
 }
 
 impl Audience {
-    /// Whether a sender on the Unix socket of a node with a token needs credentials for this audience, though it needs none for keys. A
-    /// client certificate suffices, as in etcd. `Administrators` and `Operators` have a stricter check of their own.
+    /// Whether this audience requires more than access to keys does. On a node with a token, an anonymous sender on the Unix
+    /// socket may read and write keys, but needs credentials for these audiences. A client certificate suffices, as in etcd.
+    /// `Administrators` and `Operators` are not listed, because they have a stricter check of their own.
     pub(super) fn exceeds_keys(self) -> bool {
         matches!(self, Self::Accounts | Self::AllKeys(Access::Write) | Self::Root | Self::RootOrChainWriters)
     }
 }
 
-/// How a member that may lag behind a revocation treats a route.
+/// Whether a member asks the leader for the current permissions before it serves a route. Its own copy may not show a recent
+/// revocation yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Class {
     /// The member does not ask the leader for permissions.
     Local,
-    /// The member waits briefly for the leader's permissions if it has a leader, and otherwise uses its own, so it needs no quorum. It
-    /// checks the sender again before it replies.
+    /// If the member has a leader, it waits briefly for the leader's permissions. Otherwise it uses its own copy, so no quorum
+    /// is needed. It checks the sender again before it replies.
     Diagnosis,
-    /// The member waits a while for the leader's permissions, even if it has lost contact, and then uses its own. It needs no quorum.
+    /// The member waits a while for the leader's permissions, even if it has lost contact with the leader. If they do not
+    /// arrive, it uses its own copy, so no quorum is needed.
     Repair,
-    /// The leader must confirm the permissions. They are checked again before the reply, whose data may be newer.
+    /// The leader must confirm the permissions. They are checked again before the reply is sent, because its data may be newer
+    /// than the first check.
     Read,
     /// The leader must confirm the permissions.
     Change,
 }
 
 impl Policy {
-    /// Adds nothing to the admission check that precedes every handler.
+    /// Allows every sender that the node admits. The middleware checks that before every handler, so this policy adds no check
+    /// of its own.
     pub(crate) const ADMISSION: Self = Self(Audience::Admitted, Class::Local);
 
     /// An administrative change through Aspen's own API.
@@ -73,8 +82,9 @@ impl Policy {
     /// Who may see the names and addresses of other clients: those who may list users.
     pub(crate) const IDENTITIES: Self = Self(Audience::Root, Class::Local);
 
-    /// Requests for keys need no round trip of their own: a write is refused when it is applied under other permissions, and
-    /// a read is checked again once it is done (see [`super::permissions`]).
+    /// The policy for reads and writes of keys, which need no extra round trip to the leader for permissions. A write is refused
+    /// if permissions have changed by the time it is applied, and a read is checked again once it is done (see
+    /// [`super::permissions`]).
     const KEYS: Self = Self::ADMISSION;
 
     /// The policy of one of Aspen's own routes, such as `/leases/{id}`.

@@ -1,12 +1,13 @@
-//! The tokens that users get when they log in.
+//! Issues and checks the tokens that users get when they log in.
 //!
-//! Any member can check a token, because it is authenticated with a key that members share. It expires after a day, or
-//! when its user is deleted or gets a new password. Its parts are the time of the login, the user's name and the code
-//! that authenticates both, each in hexadecimal digits and with a dot between them.
+//! A token has three parts in hexadecimal, separated by dots: the time of the login, the user's name, and a MAC of both. All
+//! members share the MAC's key, so any member can check a token. A token expires after a day, or when its user is deleted or
+//! gets a new password.
 //!
 //! # Invariants
-//! Every data directory has the key, so the key alone must not make a token. The code also covers the salted hash of the
-//! user's password, and a user without a password has no token. New passwords therefore make a stolen key useless.
+//! Every data directory contains the key, so the key alone must not be enough to forge a token. The MAC therefore also covers
+//! the salted hash of the user's password, and a user without a password has no token. Changing the passwords makes a stolen key
+//! useless.
 
 use aspen_model::messages::authpb::User;
 use aspen_store::mvcc::auth::AuthView;
@@ -16,7 +17,7 @@ use data_encoding::HEXLOWER;
 /// Lifetime of a token. A client logs in again when its token has expired.
 const TOKEN_TTL_MS: u64 = 24 * 60 * 60 * 1_000;
 
-/// A new token for a user. Times are the cluster's, because any member may check the token.
+/// Creates a token for a user. `issued_at_ms` is the cluster's time and not this node's, because any member may check the token.
 pub(crate) fn issue(key: &[u8], user: &User, issued_at_ms: u64) -> String {
     let mac = mac_of(key, issued_at_ms, user);
     let parts = [&issued_at_ms.to_be_bytes()[..], &user.name, mac.as_bytes()];
@@ -39,7 +40,8 @@ pub(crate) fn user_of(view: &AuthView, token: &[u8], arrived_at_ms: u64) -> Resu
     let user = view.user(&name)?.filter(|user| !user.password.is_empty());
     let (Some(user), Some(key)) = (user, view.token_key()?) else { return Ok(None) };
     let issued_at_ms = u64::from_be_bytes(issued_at);
-    // The limit applies in both directions, so that a token from a clock far ahead is not valid until that date.
+    // A token is also refused if its time of issue is too far in the future. Otherwise a token from a clock that is far ahead
+    // would stay valid until that date.
     let lives = arrived_at_ms.abs_diff(issued_at_ms) < TOKEN_TTL_MS;
     // `blake3::Hash` compares in constant time.
     Ok((lives && mac_of(&key, issued_at_ms, &user) == blake3::Hash::from(mac)).then_some(user))

@@ -1,8 +1,8 @@
 //! Serves the methods that need no credentials: logins and health checks.
 //!
 //! # Invariants
-//! * These calls take nothing from the input account, in which the bodies of other requests wait.
-//! * Each connection has slots of its own for them, so a flood on other connections refuses no client.
+//! * These calls do not use the input account, which is the shared memory that the bodies of other requests wait for.
+//! * Each connection has its own slots for these calls, so a flood of them on other connections cannot get a client refused.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +30,8 @@ use crate::middleware::Kind;
 use crate::refusal::{refused, refused_as_json};
 use crate::{HEALTH_CALLS_MAX_COUNT, LOGINS_MAX_COUNT};
 
-/// Longest request: a name and a password of a kilobyte, also if each character is escaped.
+/// Maximum length of a request without credentials. It fits a login with a name and a password of a kilobyte, even if every
+/// character is escaped.
 const ANONYMOUS_MAX_BYTES: usize = 16 * 1024;
 
 pub(super) async fn grpc(
@@ -45,7 +46,8 @@ pub(super) async fn grpc(
         let (slot, framed) = receive(&etcd, method.kind, &sender, request).await?;
         let message = unframe(&etcd, framed, ANONYMOUS_MAX_BYTES).await?;
         let caller = etcd.caller(&sender)?;
-        // An admitted sender's health check authenticates the connection, so that a load balancer which sends nothing else keeps it.
+        // A health check from an admitted sender marks the connection as authenticated. That lets a load balancer keep its
+        // connection although it sends only health checks.
         if method.kind == Kind::Probes && etcd.ensure_admitted(&caller).is_ok() {
             sender.connection.note_authenticated();
         }

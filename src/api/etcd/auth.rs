@@ -94,11 +94,11 @@ async fn log_in(
         // The user may have been added through another member a moment ago.
         etcd.refresh_auth().await?;
     }
-    // The user is read after the wait, in which the password may change.
+    // Read the user only after waiting for the login's turn, because the password may change during the wait.
     let _turn = etcd.login_queue.turn(caller.credentials()).await?;
     let view = reader.auth();
     let user = view.user(&name)?;
-    // An unknown name stays out of the log, because it may be a password in the wrong field.
+    // Log the name only if such a user exists. An unknown name may be a password that was typed into the wrong field.
     user.clone().map_or(Who::Anyone, Who::User).note_in(caller.trace());
     let hash = user.as_ref().map(|user| user.password.clone()).unwrap_or_default();
     let is_right = password::verify(password, hash, reader.cluster_version()?);
@@ -125,7 +125,7 @@ pub(super) async fn status(
 ) -> Result<AuthStatusResponse, Refusal> {
     etcd.refresh_auth().await?;
     let mark = etcd.service()?.replica.reader().auth_mark();
-    // etcd counts from 1.
+    // etcd's auth revision starts at 1, and Aspen's at 0.
     let auth_revision = mark.revision + 1;
     Ok(AuthStatusResponse { header: etcd.header_now()?, enabled: mark.is_enabled, auth_revision })
 }

@@ -1,8 +1,8 @@
-//! Passes a message to its method once it has the memory to be decoded, for gRPC and for the JSON gateway.
+//! Calls a method with an encoded request, once the memory to decode the request is reserved. gRPC and the JSON gateway both use this.
 //!
 //! # Invariants
 //! - A call reserves memory for its list elements before they are decoded, and holds it until its reply is sent.
-//! - No task thread handles a message with more than [`IN_TASK_MAX_FIELDS`] fields.
+//! - A message with more than [`IN_TASK_MAX_FIELDS`] fields is never handled on a thread that runs async tasks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,8 +41,9 @@ pub(super) async fn call(
         .await?
 }
 
-/// Runs a unary method whose elements are counted, and retries for a moment while the cluster is not bootstrapped. etcd answers only
-/// once it has a cluster, so scripts send their first request right after they start it.
+/// Runs a unary method whose request has `elements` list elements. While the cluster is not bootstrapped, the call is retried
+/// for a moment. Scripts send their first request right after they start the server, because etcd answers only once it has a
+/// cluster.
 async fn call_counted(
     etcd: &Etcd,
     method: &Method,
@@ -71,7 +72,8 @@ async fn call_counted(
     Ok(answered)
 }
 
-/// Adds a stream's message to the metrics, and refuses it if it has too many fields to decode in a task. Clients send ten fields at most.
+/// Counts an incoming message of a stream in the metrics, and refuses it if it has too many fields to be decoded in an async
+/// task. Real clients send at most ten fields.
 pub(super) fn check_stream_message(method: &Method, message: Bytes) -> Result<Bytes, Refusal> {
     method.received_bytes.increment(message.len() as u64);
     if method.shape.count_within(&message, IN_TASK_MAX_FIELDS).is_none() {

@@ -4,7 +4,8 @@ use std::net::{IpAddr, SocketAddr};
 
 use aspen_model::Member;
 
-/// The client address of `member`, for a client that has reached the answering member `own` at the address `local`.
+/// Chooses the address at which a client can reach `member`. `own` is the member that answers the client, and `local` is the
+/// address at which the client has reached it.
 pub(super) fn client_addr(
     member: &Member,
     own: Option<&Member>,
@@ -15,7 +16,8 @@ pub(super) fn client_addr(
         return Some(listens);
     }
     let ips = |member: &Member| member.addresses.iter().map(SocketAddr::ip).collect::<Vec<_>>();
-    // A socket on [::] takes IPv4 too, but one on 0.0.0.0 takes no IPv6, by which the client may have reached another socket.
+    // A member that listens on `[::]` accepts both IP versions, but one on `0.0.0.0` accepts only IPv4. In that case even
+    // `local` is unusable if it is IPv6, because the client may have connected to another socket.
     let is_served = |ip: &IpAddr| ip.is_ipv4() || listens.is_ipv6();
     let ip = match local.filter(is_served) {
         Some(local) if own.is_some_and(|own| own.node_id == member.node_id) => local,
@@ -45,12 +47,13 @@ fn nearest(
     own: &[IpAddr],
     local: Option<IpAddr>,
 ) -> Option<IpAddr> {
-    // A client on this machine can use all of its networks.
+    // If the client is on this machine, it can use all of this machine's networks. Otherwise only the network of `local` is
+    // known to work.
     let networks =
         local.filter(|local| !local.is_loopback()).map_or_else(|| own.to_vec(), |local| vec![local]);
     candidates.max_by_key(|ip| {
         let shared_bits = networks.iter().filter_map(|network| common_prefix_bits(*ip, *network)).max();
-        // An address that two machines have belongs to a local bridge, such as Docker's.
+        // Avoid an address that this machine has too. An address that two machines share belongs to a local bridge, such as Docker's.
         (
             !ip.is_loopback(),
             !own.contains(ip),

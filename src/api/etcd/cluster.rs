@@ -15,7 +15,8 @@ use super::{Caller, Etcd};
 use crate::refusal::Refusal;
 use crate::server::connection::Channel;
 
-/// Age of a member's cached report above which `MemberList` fetches it again. A member takes longer to restart with other URLs.
+/// Maximum age of a member's cached report, with its client URLs, before `MemberList` fetches the report again. A member needs
+/// longer than this to restart with other URLs.
 const CLIENT_URLS_MAX_AGE_MS: u64 = 250;
 
 impl Etcd {
@@ -28,7 +29,8 @@ impl Etcd {
             let urls = self.api.service.as_ref().map(|it| self.api.client_urls.of(it, member.node_id));
             urls.filter(|urls| !urls.is_empty())
         };
-        // A member's `http_addr` may be on loopback while the client has come from the network, by `extra_http_addrs`.
+        // A member's `http_addr` may be a loopback address, although this client has connected over the network to one of
+        // `extra_http_addrs`. The client cannot reach such an `http_addr`.
         let local = connection.caller.local_addr();
         let is_loopback = |addr: std::net::SocketAddr| addr.ip().to_canonical().is_loopback();
         let is_out_of_reach = |member: &aspen_model::Member| {
@@ -52,7 +54,7 @@ impl Etcd {
                 addr.iter().map(|addr| format!("{scheme}://{addr}")).collect()
             }),
         };
-        // A URL that leads to another member would make a dead one look healthy.
+        // List a member's URL only if it leads to that member. If it led to another member, a dead member would look healthy.
         let has_own_url = |member: &aspen_model::Member| match &connection.channel {
             _ if member.node_id == status.node_id => true,
             Channel::Tunnel { .. } => false,
@@ -61,8 +63,8 @@ impl Etcd {
                     || !(is_out_of_reach(member) || shares_loopback(member, &status.members))
             }
         };
-        // Go's client skips learners, and would be left without an endpoint. So one voter keeps its URL: the leader,
-        // without which no health check of this node succeeds either.
+        // If no voter has a URL that leads to itself, list a URL for one voter anyway, because etcd's Go client skips learners
+        // and would have no endpoint left. Prefer the leader: if it is dead, health checks of this node fail too.
         let voters = || status.members.iter().filter(|member| member.role != Role::Learner);
         let stand_in = voters().max_by_key(|voter| voter.role == Role::Leader).map(|voter| voter.node_id);
         let stand_in = stand_in.filter(|_| !voters().any(has_own_url));

@@ -47,7 +47,8 @@ pub(super) async fn proclaim(
         success: vec![PutRequest { lease, ..PutRequest::new(entry.key, value) }.into()],
         failure: Vec::new(),
     };
-    // The error for changed users or roles is not converted, because it makes this node retry the call under the new permissions.
+    // Map `NotFound` to `Unknown`, as etcd does. The error for changed users or roles is left as it is, because it makes this
+    // node retry the call under the new permissions.
     let refused =
         |refusal: Refusal| if refusal.is_outdated() { refusal } else { not_found_as_unknown(refusal) };
     let reply = etcd.write(&caller, proclaim).await.map_err(refused)?;
@@ -134,7 +135,8 @@ impl Observer {
             match news? {
                 Notification::Changes { events, up_to, .. } => {
                     let revision = |event: &Event| event.kv.as_ref().map(|kv| kv.mod_revision);
-                    // A candidate that is deleted together with the leader never leads.
+                    // Apply all events of a revision before reporting the leader. A candidate that is deleted in the same
+                    // revision as the leader never leads.
                     for events in events.chunk_by(|left, right| revision(left) == revision(right)) {
                         self.apply(events);
                         self.note(up_to)?;

@@ -35,7 +35,8 @@ impl Framed {
         Self(bytes)
     }
 
-    /// A message whose last fields are encoded already. Those are not copied if their vector has room for the rest.
+    /// Frames `message` followed by `tail`, which holds further fields that are already encoded. The vector of `tail` is reused
+    /// if it has enough capacity for the prefix and `message`.
     pub(super) fn with_tail(message: &impl Message, mut tail: Vec<u8>) -> Self {
         let mut head = plain_prefix(message.encoded_len() + tail.len()).to_vec();
         message.encode(&mut head).expect("a vector grows");
@@ -64,7 +65,7 @@ pub(super) fn framed_bytes(begun: &[u8]) -> Option<usize> {
     Some(PREFIX_BYTES.saturating_add(u32::from_be_bytes(*length) as usize))
 }
 
-/// The longest message of a client with its prefix.
+/// The maximum length of a client's message, including its prefix.
 pub(super) fn framed_max_bytes(etcd: &Etcd) -> usize {
     PREFIX_BYTES + etcd.request_limits().request_max_bytes + MESSAGE_OVERHEAD_BYTES
 }

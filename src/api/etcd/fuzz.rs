@@ -1,4 +1,4 @@
-//! What must hold of the decoders of etcd's requests: two targets of `fuzz/`.
+//! Two fuzz targets of `fuzz/`, which check the decoders of etcd's requests.
 
 use std::sync::LazyLock;
 
@@ -10,11 +10,12 @@ use prost::{Message, Name};
 use super::json;
 use crate::admission::elements::Shape;
 
-/// The requests that have a list: of messages, of enum values and of strings.
+/// Request types that contain a list: one with a list of messages, one with enum values, and one with strings.
 const WITH_LISTS: [&str; 3] =
     ["etcdserverpb.TxnRequest", "etcdserverpb.WatchRequest", "etcdserverpb.MemberAddRequest"];
 
-/// A body of the JSON gateway. It is refused, or becomes protobuf that is at most four times as long.
+/// Fuzzes the decoder of the JSON gateway. `input` must either be refused, or become protobuf that is at most four times as
+/// long. Returns whether it decoded to a message that is not empty.
 pub fn etcd_json(input: &[u8]) -> bool {
     let mut is_taken = false;
     for messages in WITH_LISTS.iter().filter_map(|name| json::decode(name, input).ok()) {
@@ -25,7 +26,8 @@ pub fn etcd_json(input: &[u8]) -> bool {
     is_taken
 }
 
-/// A transaction of gRPC. Its operations are counted before they are decoded, and they are those that prost decodes.
+/// Fuzzes the decoder of gRPC transactions. The count that is taken before decoding must cover all decoded operations, and the
+/// decoded transaction must equal the one that prost decodes. Returns whether `input` is valid.
 pub fn etcd_message(input: &[u8]) -> bool {
     static SHAPE: LazyLock<Shape> = LazyLock::new(|| Shape::of(&TxnRequest::full_name()));
     let mut txn = TxnRequest::default();

@@ -28,11 +28,13 @@ use crate::admission::sending::Streamed;
 use crate::middleware::Kind;
 use crate::refusal::{GatewayCode, Refusal, error_form, http_code, refused_as_json};
 
-/// Time that a stream waits for its first message or error before it sends HTTP status 200. It is long enough for a missing leader to set
-/// an error status, and short enough that an idle stream does not reach the HTTP request timeout.
+/// Time that a stream waits for its first message or error before it sends HTTP status 200 anyway. It is long enough that the
+/// error for a missing leader can still set the status. It is short enough that an idle stream does not reach the HTTP request
+/// timeout.
 const FIRST_MESSAGE_WAIT_MS: u64 = limits::REQUEST_TIMEOUT_MS + 1_000;
 
-/// The JSON of a transaction's empty responses is about this many times longer than their protobuf, and as much more work.
+/// The factor by which a transaction's response is assumed to grow from protobuf to JSON. Empty responses of operations become
+/// about this many times longer, and take that much more work to write.
 const TXN_JSON_FACTOR: usize = 8;
 
 const JSON: [(header::HeaderName, &str); 1] = [(header::CONTENT_TYPE, "application/json")];
@@ -94,10 +96,10 @@ pub(super) async fn answer(
             Ok(output::json(output::write_out(reply_bytes, write).await?, share))
         }
         Handler::Streaming(call) => {
-            // The body holds all requests. Their memory is given back after the last one.
+            // The HTTP body contains all requests of the stream. Its reserved memory, `held`, is released after the last request.
             let requests =
                 stream::unfold((messages, method.clone(), held), |(mut messages, method, held)| async move {
-                    // A body can have millions of messages that need no response.
+                    // Yield to other tasks now and then, because a body can have millions of messages that need no response.
                     tokio::task::coop::consume_budget().await;
                     Some((calls::check_stream_message(&method, messages.next()?), (messages, method, held)))
                 });
@@ -140,7 +142,7 @@ async fn as_lines(mut responses: Messages<Outgoing>, method: Arc<Method>, memory
     (Extension(Streamed::Lines), head, Body::from_stream(lines)).into_response()
 }
 
-/// An error in a stream: the fields of etcd 3.5's, and the field `code` of later versions.
+/// The JSON for an error in a stream. It has the fields that etcd 3.5 sends, and the field `code` that later versions send.
 fn stream_error_form(status: &Status) -> serde_json::Value {
     let mut error = error_form(status);
     let http = http_code(status.code());

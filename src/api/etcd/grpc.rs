@@ -82,7 +82,7 @@ fn succeeded() -> HeaderMap {
     HeaderMap::from_iter([(Status::GRPC_STATUS, HeaderValue::from_static("0"))])
 }
 
-/// A body of chunks that ends with their status.
+/// Builds a response body from `chunks`. It ends with trailers that carry the gRPC status: OK, or the first error in `chunks`.
 fn with_trailers(chunks: Chunks) -> Body {
     let frames = stream::unfold(Some(chunks), |chunks| async move {
         let mut chunks = chunks?;
@@ -102,7 +102,8 @@ pub(super) async fn streaming(
     sender: &Credentials,
     request: Request,
 ) -> Response {
-    // `Streamed` lets the node reset a stalled stream to free memory for watches. A snapshot holds none, and has its own timeout.
+    // The extension `Streamed` lets the node reset a stalled stream to free memory for watches. A snapshot stream is not marked
+    // with it, because it holds no such memory and has its own timeout.
     let streamed = (!method.response.ends_with("SnapshotResponse")).then_some(Extension(Streamed::Messages));
     let requests = messages_in::messages(etcd.clone(), sender.clone(), request.into_body());
     let requests = requests.map(move |message| calls::check_stream_message(&method, message?)).boxed();

@@ -11,7 +11,7 @@ use super::framing::Messages;
 use super::{Caller, Etcd};
 use crate::refusal::Refusal;
 
-/// The names that have a status. The empty one means the whole server.
+/// The service names whose health can be checked. The empty name means the whole server.
 const SERVICES: [&str; 9] = [
     "",
     "etcdserverpb.Auth",

@@ -11,7 +11,7 @@ pub(super) use self::from_json::decode;
 pub(super) use self::to_json::{encode, to_text};
 use crate::rope::ByteFormat;
 
-/// Appends the JSON of a key with its value. It has the same fields as from [`encode`], which is far slower on long lists.
+/// Appends the JSON of a `KeyValue` to `text`. It writes the same fields as [`encode`], which is far slower on long lists.
 pub(super) fn write_key_value(kv: &KeyValue, text: &mut Vec<u8>) {
     text.extend_from_slice(br#"{"key":""#);
     ByteFormat::Base64.write(&kv.key, text);
@@ -22,7 +22,8 @@ pub(super) fn write_key_value(kv: &KeyValue, text: &mut Vec<u8>) {
     end_key_value(kv, text);
 }
 
-/// Closes the open string of a key or a value, appends the numbers that are not 0, and closes the object.
+/// Finishes the JSON of a `KeyValue` after its key or value was written. Closes that string, appends the revisions, the version
+/// and the lease unless they are 0, and closes the object.
 pub(super) fn end_key_value(kv: &KeyValue, text: &mut Vec<u8>) {
     let KeyValue { create_revision, mod_revision, version, lease, .. } = *kv;
     let numbers = [

@@ -63,7 +63,8 @@ impl Etcd {
         let timer = meter.begin();
         let write = |request| async move { kv.change_keys(request).await };
         let answer = timer.end(write_in_turn(&self.0, caller.credentials(), request, write).await)?;
-        // Applying a write from the log detects changed permissions. A read-only transaction bypasses the log, so it is checked here.
+        // If permissions change meanwhile, a write is refused when it is applied from the log. A read-only transaction bypasses
+        // the log, so check for such a change here.
         if only_reads {
             self.ensure_current(caller)?;
         }
@@ -127,7 +128,7 @@ pub(super) async fn txn(
     etcd.change_keys(&caller, request).await
 }
 
-/// Sets the header of a response. Those inside a transaction get one with the revision alone.
+/// Sets the header of a response. The responses inside a transaction get a header that has only the revision.
 fn set_headers(response: &mut Response, header: Option<ResponseHeader>, revision: i64) {
     match response {
         Response::ResponseRange(range) => range.header = header,

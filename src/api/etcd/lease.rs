@@ -25,7 +25,8 @@ use crate::refusal::Refusal;
 /// Highest lease ID that the cluster chooses. Programs that read JSON numbers as doubles would round larger ones.
 const ID_MAX: i64 = (1 << 53) - 1;
 
-/// The most renewals that one stream has in progress. They share a round trip to the leader, so 10,000 take ten round trips.
+/// Maximum number of lease renewals that one stream has in progress. Concurrent renewals share a round trip to the leader, so
+/// 10,000 renewals take ten round trips.
 const RENEWALS_MAX_COUNT: usize = 1_024;
 
 /// Renewals that a stream may have in progress even if the node has no memory left. The stream's own reservation covers them.
@@ -104,7 +105,8 @@ pub(super) async fn keep_alive(
     let open = etcd.open.clone();
     let requests = requests.and_then(move |request| {
         let own = own.clone();
-        // Stalled replies can hold all spare memory, and leases must not expire because of them.
+        // Use the memory for optional buffers if there is some, and otherwise the main account. Stalled replies can hold all of
+        // the optional memory, and leases must not expire because of them.
         let charge = open.try_spare(RENEWAL_BYTES).or_else(|| open.try_charge(Priority::Bulk, RENEWAL_BYTES));
         async move {
             let permit = if charge.is_none() { own.acquire_owned().await.ok() } else { None };

@@ -28,7 +28,8 @@ impl Etcd {
         if lease != 0 {
             return Ok(lease);
         }
-        // The key will end with the hexadecimal ID of the new lease.
+        // The lock's key will be `name`, a slash and the new lease's ID in hexadecimal. That ID is not known yet, so check the
+        // permission for the range of all possible IDs.
         let [key, range_end] = [b"/1", b"/g"].map(|end| Bytes::from([name, &end[..]].concat()));
         self.ensure_may(caller, &KeyRange { key, range_end }, Access::Write)?;
         Ok(grant(self.clone(), caller.clone(), LeaseGrantRequest { ttl: LOCK_TTL_S, id: 0 }).await?.id)

@@ -1,7 +1,7 @@
-//! Sends a response whose keys are read while it is sent, so that its size costs time and not memory.
+//! Sends a long response while its keys are still being read, so that a larger response takes more time but not more memory.
 //!
-//! A response becomes a list of parts: bytes that are known, and the keys of an operation. A protobuf message begins with
-//! its length, so its keys are measured in a first pass. JSON needs only one pass.
+//! The response is split into parts. Each part is either bytes that are already encoded, or the keys of one operation, which are
+//! yet to be read. A protobuf message begins with its length, so a first pass measures the keys. JSON needs only one pass.
 //!
 //! # Invariants
 //! A reply that fails half way never looks complete: gRPC ends with an error status, and JSON with a broken connection.
@@ -28,11 +28,13 @@ use crate::admission::output::held;
 /// Longest message that clients of gRPC take.
 const MESSAGE_MAX_BYTES: usize = i32::MAX as usize;
 
-/// The most bytes of encoded keys and values that are kept after a reply's length is measured, if the node has memory to spare. The rest is
-/// read again while it is sent. A page of small keys fits, and large values cost less to measure than to keep.
+/// Maximum bytes of encoded keys and values that are kept from the pass that measures a reply, if the node has memory to spare.
+/// The rest is read a second time while it is sent. The limit fits a page of small keys. For large values, measuring them costs
+/// less than keeping them.
 const KEPT_MAX_BYTES: usize = 8 * 1024 * 1024;
 
-/// Longest last chunk of an operation's keys that is merged into the surrounding bytes. The operation's reserved memory covers it.
+/// If the last chunk of an operation's keys is at most this long, it is merged with the encoded bytes around it. It then needs
+/// no memory reservation of its own, because that of the operation covers it.
 const JOINED_MAX_BYTES: usize = 256;
 
 /// What JSON usually adds to the base64 of a key and its value: the names of the fields, and the numbers.
@@ -54,7 +56,7 @@ enum Part {
     Known(Vec<u8>),
     Bytes(Bytes),
     Protobuf(Keys, Field),
-    /// Keys to write as JSON. The flag says whether the first of them was written already.
+    /// Keys to write as JSON. The `bool` says whether the first key has been written already.
     Json(Keys, Field, bool),
 }
 
@@ -137,7 +139,8 @@ pub(super) fn as_json(Answer { response, share, missing, .. }: Answer) -> Chunks
     stream::once(parts).try_flatten().boxed()
 }
 
-/// Runs `work`, which turns a response into parts. A transaction can have many operations, so it gets a blocking thread.
+/// Runs `work`, which splits a response into parts. For a transaction it runs on a blocking thread, because a transaction can
+/// have many operations.
 async fn lay_out<T: Send + 'static>(
     response: Response,
     work: impl FnOnce(Response) -> T + Send + 'static,
@@ -160,7 +163,8 @@ fn push(parts: &mut VecDeque<Part>, part: Part) {
 fn send(parts: VecDeque<Part>, share: ReplyShare) -> Chunks {
     let chunks = stream::try_unfold((parts, share), |(mut parts, share)| async move {
         while let Some(part) = parts.pop_front() {
-            // Thousands of parts can be ready, and a fast client never makes this task wait.
+            // Yield to other tasks now and then. Thousands of parts can be ready, and with a fast client this task would never
+            // have to wait.
             tokio::task::coop::consume_budget().await;
             let (chunk, rest) = part.next().await?;
             if let Some(rest) = rest {
@@ -176,7 +180,7 @@ fn send(parts: VecDeque<Part>, share: ReplyShare) -> Chunks {
 }
 
 impl Part {
-    /// The next bytes, and what is left of the part.
+    /// Returns the next chunk of this part, and the rest of the part if there is any.
     async fn next(self) -> Result<(Bytes, Option<Self>), KvError> {
         Ok(match self {
             Self::Known(bytes) => (bytes.into(), None),
@@ -250,7 +254,7 @@ fn protobuf(response: Response, missing: &mut Missing<Encoded>) -> Encoded {
 /// The number of the field `responses` of a transaction's response.
 const TXN_RESPONSES_FIELD: u32 = 3;
 
-/// The number and the name of the field that holds a response inside a transaction's.
+/// The number and the name of the `ResponseOp` field that holds this kind of response inside a transaction's response.
 fn in_response_op(response: &Response) -> (u32, &'static str) {
     match response {
         Response::ResponseRange(_) => (1, "response_range"),

@@ -1,8 +1,8 @@
-//! Watch responses that are too long to be encoded at once for each watcher.
+//! Sends watch responses in chunks if they are too long to be encoded in one piece for each watcher.
 //!
 //! # Invariants
 //! - A protobuf message has exactly the length that its gRPC prefix states, or its stream ends with an error.
-//! - Long lines of JSON that are held whole stay within the spare memory for replies.
+//! - A long JSON line is assembled in one buffer only if it has reserved that memory from the `spare` pool for replies.
 
 use std::time::Duration;
 
@@ -29,16 +29,18 @@ const PREV_KV_FIELD: u32 = 3;
 const KEY_FIELD: u32 = 1;
 const VALUE_FIELD: u32 = 5;
 
-/// Length up to which a line of JSON waits for its memory without a timeout, and so is never split into several HTTP chunks.
+/// A JSON line up to this length is always sent as one HTTP chunk. It waits for the memory to do so without a timeout.
 const ALWAYS_WHOLE_LINE_MAX_BYTES: usize = 512 * 1024;
 
-/// Length up to which even the smallest node waits for memory to send a JSON line as one chunk. The event of the largest value fits.
+/// A JSON line up to this length waits for the memory to be sent as one HTTP chunk, even on a node with the least memory. It is
+/// enough for one event with the largest allowed value.
 const ONE_EVENT_LINE_MAX_BYTES: usize = 3 * 1024 * 1024;
 
-/// Time for which a longer line waits for spare memory. It is then sent in several chunks, so that slow clients stall no others.
+/// Time for which a JSON line above `ALWAYS_WHOLE_LINE_MAX_BYTES` waits for the memory to be sent as one HTTP chunk. After that
+/// it is sent in several chunks, so that slow clients do not stall others.
 const WHOLE_LINE_WAIT_MS: u64 = 5_000;
 
-/// Bytes of an event in JSON beside its keys and values, at most.
+/// Upper limit of the bytes that an event takes in JSON in addition to its keys and values.
 const EVENT_JSON_OVERHEAD_BYTES: usize = 400;
 
 /// The size of the events of a response.
@@ -74,7 +76,8 @@ impl LongResponse {
     pub(crate) fn into_protobuf(self) -> Messages<Bytes> {
         let layout =
             Layout { opening: self.head.encode_to_vec(), separator: "", closing: "", event: protobuf };
-        // A compaction at this very revision takes the previous values away, so the message can become shorter.
+        // A compaction at this very revision removes the events' previous values. The message can then become shorter than the
+        // length that was already sent, which must end the stream with an error.
         let changed =
             || Status::unavailable("the revision was compacted while it was sent: resume the watch").into();
         let events =
@@ -88,7 +91,8 @@ impl LongResponse {
         rope::encode(layout, events.boxed())
     }
 
-    /// The line of the JSON gateway, in one chunk if there is memory for that.
+    /// Encodes the response as one line for the JSON gateway. The line is a single chunk if `spare` has the memory for it, and
+    /// otherwise several.
     pub(crate) fn into_json_line(self, spare: FairQueue) -> Messages<Bytes> {
         let max_bytes = self.size.bytes / 3 * 4 + (self.size.count + 1) * EVENT_JSON_OVERHEAD_BYTES;
         let mut chunks = rope::encode(json_layout(&self.head), self.events);

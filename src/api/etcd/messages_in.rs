@@ -1,7 +1,8 @@
 //! Splits the request body of a gRPC stream into its messages.
 //!
-//! A task reads each stream ahead of its handler, and charges the messages that wait. Otherwise they would wait in h2 and
-//! outside of any account, because a handler is not polled while its client reads nothing.
+//! A task reads each stream ahead of its handler, and charges the memory of the messages that it queues. A handler is not polled
+//! while its client reads no responses. Without this task, further requests would then pile up in h2's buffers, where no memory
+//! account covers them.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -21,14 +22,16 @@ use crate::admission::open::{Charge, Priority};
 use crate::admission::output::held;
 use crate::refusal::Refusal;
 
-/// The length of the shortest useful message, a lease renewal, with its prefix. The read-ahead queue holds an HTTP/2 window of those.
+/// The length of the shortest useful message, a lease renewal, with its prefix. The read-ahead queue can hold as many messages
+/// of this length as fit in an HTTP/2 stream window.
 const RENEWAL_MIN_BYTES: usize = 8;
 
-/// Memory that is charged for each queued message beside its bytes. It includes h2's overhead for one frame, because h2 can buffer as many
-/// frames again once the queue is full.
+/// Memory that is charged for each queued message in addition to its bytes. It includes h2's overhead for one frame, because
+/// once the queue is full, h2 can buffer as many frames as the queue has messages.
 const WAITING_OVERHEAD_BYTES: usize = 640;
 
-/// The memory for queued messages that a stream's fixed charge covers. The requests of a watch fit, so no load of other calls ends it.
+/// Memory for queued messages that each stream has to itself, as part of its fixed charge. The requests of a watch fit in it, so
+/// load from other calls cannot end a watch stream.
 const OWN_MAX_BYTES: usize = 3 * 1024;
 
 /// Time in which a message that has begun must arrive. The longest one takes 17 s at 1 Mbit/s.

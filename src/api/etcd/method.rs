@@ -1,7 +1,7 @@
 //! The type of an etcd method, and the functions that call one.
 //!
-//! A method is written for typed messages and kept as a function of encoded ones. gRPC and the JSON gateway are therefore
-//! compiled once, and not once for each method.
+//! Each method is written for typed messages, but is stored as a function from encoded requests to encoded responses. The code
+//! for gRPC and for the JSON gateway is therefore compiled once, and not once for each method.
 
 use aspen_model::{ReplyShare, response_op};
 use aspen_service::read::answer::Answer;
@@ -18,7 +18,7 @@ use crate::middleware::Kind;
 use crate::middleware::stream_end::until;
 use crate::refusal::Refusal;
 
-/// Attempts at a request while users or roles keep changing.
+/// Maximum number of attempts at a request. It is retried if users or roles change while it runs.
 const OUTDATED_MAX_COUNT: usize = 3;
 
 /// The requests of the unary methods that change nothing.
@@ -73,7 +73,8 @@ pub(super) enum Handler {
 }
 
 impl Method {
-    /// Gives a refusal for lack of memory the code that suits this method.
+    /// Adapts an out-of-memory refusal to this method. If the method may write, the code becomes `RESOURCE_EXHAUSTED`, because
+    /// `UNAVAILABLE` would not tell the client that nothing was written.
     pub(super) fn refusal(&self, refusal: Refusal) -> Refusal {
         let may_write = matches!(self.handler, Handler::Unary(_)) && !READS.contains(&self.request.as_str());
         if may_write { refusal.of_write() } else { refusal }

@@ -19,8 +19,8 @@ use super::grpc_message;
 use super::long_watch_response::LongResponse;
 use crate::Shared;
 
-/// Responses that are ready together are sent in one batch, of up to the stream's window divided by this number. A
-/// stalled stream holds one such batch.
+/// Responses that are ready together are sent in one batch. A batch has at most the bytes of the HTTP/2 stream window divided by
+/// this number. A stream whose client has stopped reading holds one such batch.
 const BATCH_DIVISOR: usize = 16;
 
 /// A response of a stream on its way to the client.
@@ -40,7 +40,7 @@ pub(super) fn grpc_response(shared: &Shared, responses: Messages<Outgoing>) -> R
 }
 
 enum Frames {
-    /// `long` is the rest of the message that is being sent.
+    /// The stream is open. If a long message is being sent in chunks, `long` has its remaining chunks.
     Open { responses: Messages<Outgoing>, long: Option<Messages<Bytes>> },
     /// The stream has ended. Its status becomes `None` once the trailers are sent.
     Ended(Option<Status>),

@@ -24,8 +24,8 @@ use crate::metrics::grpc::MethodMetrics;
 use crate::middleware::Kind;
 use crate::refusal::Refusal;
 
-/// Longest response without keys that is not charged. Only reads have longer ones, such as the list of all leases, so a
-/// failed charge never refuses a request that has changed something.
+/// Longest response without keys whose memory is not charged. Only reads have longer responses, such as the list of all leases.
+/// So if the charge fails, the refused request has changed nothing.
 const UNCHARGED_MAX_BYTES: usize = 16 * 1024;
 
 /// A message that gRPC and the gateway can carry.
@@ -51,7 +51,7 @@ impl Route {
         self.method.kind
     }
 
-    /// Gives a refusal for lack of memory the code that suits this route's method.
+    /// Adapts an out-of-memory refusal to this route's method. If the method may write, the code becomes `RESOURCE_EXHAUSTED`.
     pub(crate) fn refusal(&self, refusal: Refusal) -> Refusal {
         self.method.refusal(refusal)
     }
@@ -102,7 +102,7 @@ impl Methods {
         self.unary_as(Kind::Usual, name, paths, call)
     }
 
-    /// Adds a method of any kind, with one request and one short response.
+    /// Adds a method with one request and one short response. `kind` decides its timeout, and whether it needs credentials.
     pub(super) fn unary_as<Q: EtcdMessage, A: EtcdMessage, R>(
         self,
         kind: Kind,

@@ -15,7 +15,7 @@ use super::{Caller, ETCD_VERSION, Etcd};
 use crate::auth::password;
 use crate::refusal::Refusal;
 
-/// Users that one warning names.
+/// Maximum number of users that one warning lists by name.
 const NAMES_MAX_COUNT: usize = 10;
 
 pub(super) async fn snapshot(
@@ -51,14 +51,14 @@ pub(super) async fn snapshot(
         };
         let chunk = chunk.map_err(|error| Status::unavailable(error.to_string()))?;
         hash.update(&chunk);
-        // The total length is unknown, so the remaining bytes count only the final hash.
+        // The snapshot's total length is unknown, so `remaining_bytes` counts only the hash that follows the last chunk.
         Ok(Some((response(chunk, Sha256::output_size() as u64), Some((chunks, hash)))))
     });
     Ok(blobs.boxed())
 }
 
-/// Logs how access to an etcd that is restored from the snapshot would differ from access to this node. The response
-/// cannot say so, because `etcdctl` prints only a server's errors.
+/// Logs how authentication would differ between this node and an etcd that is restored from the snapshot. The response cannot
+/// carry this warning, because `etcdctl` prints only a server's errors.
 fn log_differences(etcd: &Etcd) -> Result<(), Refusal> {
     let reader = etcd.service()?.replica.reader();
     let access = &etcd.api.access;

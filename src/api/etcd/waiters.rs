@@ -37,7 +37,7 @@ struct KeyCleanup {
     leave: TxnRequest,
     /// Whether the key is to be deleted.
     is_due: bool,
-    /// The memory of the waiter, which outlasts its call until the key is deleted.
+    /// The memory charge for the waiting client. It is held until the key is deleted, which can be after the call has ended.
     charge: Option<Charge>,
 }
 
@@ -52,8 +52,8 @@ impl Drop for KeyCleanup {
         tokio::spawn(async move {
             let _charge = charge;
             let Ok(service) = etcd.service() else { return };
-            // The node itself deletes the key: the client may have lost its permissions while it waited. To delete it twice
-            // changes nothing.
+            // Delete the key without a permission check, because the client may have lost its permissions while it waited.
+            // Retrying is safe, because a second deletion changes nothing.
             while service.kv.write(Request::new(leave.clone())).await.is_err() {
                 tokio::select! {
                     () = etcd.api.stopping.cancelled() => return,
@@ -91,7 +91,8 @@ impl Etcd {
     ) -> Result<QueueEntry, Refusal> {
         let credentials = caller.credentials();
         let key = Bytes::from([name, format!("/{lease:x}").as_bytes()].concat());
-        // In a task: the key may be written after the client has gone, and must be deleted then too.
+        // Write the key in a separate task, which keeps running if the client goes away. The put may still succeed then, and its
+        // key must be deleted again.
         let entering = tokio::spawn(self.clone().enter(credentials.clone(), key, lease, value));
         let entered = entering.await.map_err(|error| Status::internal(error.to_string()))?;
         let (entry, mut cleanup) = entered?;
@@ -120,10 +121,10 @@ impl Etcd {
         }
     }
 
-    /// Writes a client's key. A client that has it in the queue already keeps its place.
+    /// Adds a client to a queue by writing its key. If the key exists already, the client keeps its place.
     ///
     /// If the outcome of the put is unknown, the key may stay in the queue, as in etcd. Deleting it would be unsafe, because an
-    /// earlier call or a retry with the same lease may hold the lock by that key.
+    /// earlier call or a retry with the same lease may hold the lock through that same key.
     async fn enter(
         self,
         credentials: Credentials,
@@ -140,7 +141,8 @@ impl Etcd {
         let created = entered.prev_kv.as_ref().map_or(written, |kv| kv.create_revision);
         // If the key is written again, another request has taken it over, and this one must not delete it.
         let is_ours = Compare::new(key.clone(), CompareResult::Equal, TargetUnion::ModRevision(written));
-        // A key that existed before may hold the lock. Its cleanup is enabled only once `queue` finds another key ahead of it.
+        // A key that existed before this put may already hold the lock, so it must not be cleaned up yet. `queue` enables the
+        // cleanup once it finds another key ahead of it.
         let is_due = entered.prev_kv.is_none();
         let cleanup = KeyCleanup { etcd: self, leave: delete_if(is_ours), is_due, charge };
         Ok((QueueEntry { key, created }, cleanup))

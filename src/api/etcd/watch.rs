@@ -1,10 +1,10 @@
-//! Watches: one stream carries many of them.
+//! Serves etcd's Watch service, in which one stream carries many watches.
 //!
-//! Responses are made only as the client reads them. So a client that reads nothing costs only the memory of its inbox
-//! ([`aspen_store::state::watch`]) and of one chunk of a response.
+//! Responses are built only as the client reads them. So a client that reads nothing costs only the memory of its queue of
+//! events, called an inbox ([`aspen_store::state::watch`]), and of one chunk of a response.
 //!
 //! # Invariants
-//! No other response comes between the fragments of a revision: clients join fragments that follow each other.
+//! No other response is sent between the fragments of a revision, because clients join consecutive fragments.
 
 mod response;
 
@@ -44,11 +44,12 @@ const WATCH_BYTES: usize = 896;
 /// Longest message of gRPC.
 const RESPONSE_MAX_BYTES: usize = i32::MAX as usize;
 
-/// Time that a new watch waits for the leader's revision, if it starts beyond this node's next one. Asking takes one round trip.
+/// Time that a new watch waits to learn the leader's revision, which takes one round trip. The leader is asked only if the watch
+/// starts later than the next revision that this node will apply.
 const CATCH_UP_WAIT_MS: u64 = 1_000;
 
-/// Time for which a stream does not ask for the leader's revision again after a failure. Clients resume their watches one by one, and each
-/// watch would otherwise wait for `CATCH_UP_WAIT_MS`.
+/// After a stream has failed to get the leader's revision, it does not ask again for this long. Clients resume their watches one
+/// by one, and each watch would otherwise wait for `CATCH_UP_WAIT_MS`.
 const CATCH_UP_RETRY_MS: u64 = 30_000;
 
 /// The state of one watch stream.
@@ -63,7 +64,8 @@ struct Session {
     idle_counts: BTreeMap<i64, u32>,
     next_id: i64,
     ready: VecDeque<Outgoing>,
-    /// The response without events, and the unsent events, of a revision that is sent in fragments. It continues once `ready` is empty.
+    /// A revision that is being sent in fragments: its response without events, and its remaining events. The next fragments are
+    /// built once `ready` is empty.
     fragmented: Option<(WatchResponse, Chunks)>,
     catch_up_failed_at: Option<Instant>,
     checks: Interval,
@@ -106,7 +108,7 @@ pub(super) async fn watch(
 }
 
 impl Session {
-    /// The next response; none once the client has ended its side and all watches.
+    /// Returns the next response. Returns `None` once the client has closed its side of the stream and no watches are left.
     async fn next(&mut self) -> Result<Option<Outgoing>, Refusal> {
         loop {
             if let Some(response) = self.ready.pop_front() {
@@ -166,13 +168,14 @@ impl Session {
             self.send(WatchResponse { header: self.etcd.header_now()?, cancel_reason, ..refused });
             return Ok(());
         }
-        // A lack of memory ends the stream, whose watches the client then resumes on any member. It would give up a cancelled watch,
-        // even one that it was resuming.
+        // If there is no memory for the watch, end the whole stream: the client then resumes its watches on any member.
+        // Cancelling only this watch would make the client give it up, even if it was resuming it.
         let bytes = WATCH_BYTES + range.key.len() + range.range_end.len();
         let charge = self.etcd.open.charge(&self.caller.credentials().connection, Priority::Stream, bytes)?;
         let watch_id = if create.watch_id == 0 { self.unused_id() } else { create.watch_id };
         let from = (create.start_revision > 0).then(|| Revision::from(create.start_revision));
-        // A watch without a start revision begins after any revision that this node has passed on from the leader but not yet applied.
+        // This node may have returned a revision to a client, in a reply from the leader, that it has not applied yet. A watch
+        // without a start revision must begin after that revision.
         let from = from.or(self.etcd.service()?.leader_reads.returned_but_unapplied().map(Revision::next));
         let reached = self.revision_reached_by_client(from).await?;
         let filters = |kind: FilterType| create.filters.contains(&kind.into());
@@ -194,7 +197,7 @@ impl Session {
         if from.is_some_and(|from| from < oldest) { self.end_compacted(watch_id, oldest) } else { Ok(()) }
     }
 
-    /// Why a watch is not created, if it is not.
+    /// Returns the reason why this watch must be refused, or `None` if it can be created.
     fn refusal(&self, create: &WatchCreateRequest, range: &KeyRange) -> Option<String> {
         let reason = if let Err(denied) = self.etcd.ensure_may_read(&self.caller, range) {
             self.caller.trace().count_denial(&denied);
@@ -213,8 +216,8 @@ impl Session {
         Some(reason)
     }
 
-    /// An id that this stream has not assigned before. A client can still cancel a watch that the node has ended, and
-    /// that must not hit a newer one.
+    /// Returns a watch ID that this stream has not assigned before. IDs are not reused, because a client can still cancel a
+    /// watch that the node has already ended, and would then cancel the newer watch instead.
     fn unused_id(&mut self) -> i64 {
         loop {
             let id = self.next_id;
@@ -225,8 +228,9 @@ impl Session {
         }
     }
 
-    /// A revision that is at least as new as any that the client of a watch from `from` has seen. If this node lags and
-    /// cannot catch up, it assumes that the revision before `from` exists.
+    /// Returns an upper limit of the revisions that a client has already seen, if it starts a watch at `from`. If this node lags
+    /// behind `from`, it asks the leader for the current revision. If that fails, it assumes that the revision before `from`
+    /// exists.
     async fn revision_reached_by_client(&mut self, from: Option<Revision>) -> Result<Revision, Refusal> {
         let service = self.etcd.service()?;
         let before = Revision(from.map_or(0, |from| from.0 - 1));
@@ -284,7 +288,7 @@ impl Session {
         Ok(())
     }
 
-    /// Begins a response of a watch, which is then not idle any more.
+    /// Builds a watch's response without events, and resets the count of checks for which the watch has been idle.
     fn head(&mut self, watch_id: i64, revision: Revision) -> Result<WatchResponse, Refusal> {
         self.idle_counts.entry(watch_id).and_modify(|count| *count = 0);
         Ok(WatchResponse { header: self.etcd.header(revision)?, watch_id, ..Default::default() })
@@ -346,7 +350,8 @@ impl Session {
     }
 
     fn check_leader(&self) -> Result<(), Refusal> {
-        // The count is from the last poll, and the node may have found a leader since, so the replica is asked too.
+        // `leaderless_count` is from the last periodic poll, and the node may have found a leader since. So also check whether
+        // it has a leader now.
         if self.caller.credentials().needs_leader
             && self.conditions.latest().leaderless_count >= LEADERLESS_MAX_COUNT
             && !self.etcd.service()?.replica.has_leader()
@@ -370,15 +375,15 @@ impl Session {
         progress.try_for_each(|(watch_id, revision)| self.send_progress(watch_id, revision))
     }
 
-    /// Ends the watches that the client may not have any more, if users, roles or clients were changed. If the client must log in,
-    /// this ends the stream instead, because a stream cannot change its token.
+    /// If users, roles or clients have changed, ends the watches whose keys the client may no longer read. If the client must
+    /// now log in, ends the whole stream instead, because a stream cannot change its token.
     fn check_permissions(&mut self) -> Result<(), Refusal> {
         if self.etcd.ensure_current(&self.caller).is_ok() {
             return Ok(());
         }
         let current = self.etcd.caller(self.caller.credentials())?;
         match (&self.caller.who, &current.who) {
-            // Authentication was turned on. After this code, etcd's clients log in and resume their watches.
+            // Authentication was turned on. The status `UNAVAILABLE` makes etcd's clients log in and resume their watches.
             (Who::Anyone, Who::Nobody(reason @ (AuthError::NoUser | AuthError::BadToken))) => {
                 let refusal = Status::from(Refusal::from(reason.clone()));
                 return Err(Status::unavailable(refusal.message()).into());

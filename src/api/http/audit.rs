@@ -14,7 +14,8 @@ use crate::error::ApiError;
 /// Records that are returned if the request names no limit.
 const RECORDS_DEFAULT_COUNT: usize = 100;
 
-/// Time to wait for a quorum. Without one the node answers from its own state, which is when the log is needed most.
+/// Time that a request waits for this node to catch up with the leader. After that the node answers from its own state, because
+/// the audit log is needed most when the cluster has no quorum.
 const QUORUM_WAIT_MS: u64 = 2_000;
 
 #[derive(serde::Deserialize)]

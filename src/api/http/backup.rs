@@ -37,7 +37,8 @@ use crate::auth::authenticate::Credentials;
 use crate::error::ApiError;
 use crate::middleware::stream_end::until;
 
-/// Time for which a status searches the audit log for the last backup. With a slow disk, it shows the previous result.
+/// Time for which a status request searches the audit log for the last backup. If a slow disk makes the search take longer, the
+/// status shows the result of the previous search.
 const SEARCH_TIMEOUT_MS: u64 = 250;
 
 #[derive(serde::Deserialize)]
@@ -48,7 +49,8 @@ pub(crate) struct Query {
     max_format: Option<u32>,
 }
 
-/// Raises the format to `max_format` once no member can go back to a release that does not read it.
+/// Chooses the format of a backup. It is `format`, or a newer one up to `max_format` if the client also reads that. A newer
+/// format is chosen only once no member can be downgraded to a release that cannot read it.
 fn choose_format(shared: &Shared, format: u32, max_format: Option<u32>) -> Result<u32, ApiError> {
     if !(1..=VERSION).contains(&format) {
         return Err(ApiError::OutOfBounds { name: "format", given: format.into(), max: VERSION.into() });
@@ -104,13 +106,14 @@ async fn origin(shared: &Shared) -> Result<BackupOrigin, KvError> {
     Ok(BackupOrigin { cluster_id: status.cluster_id, node_id: status.node_id, created_ms })
 }
 
-/// Streams a backup until it ends, or its receiver is revoked.
+/// Streams a backup until it ends, or until the token of the client that receives it is revoked.
 fn send(shared: &Shared, sender: &Credentials, headers: &HeaderMap, chunks: BackupStream) -> Response {
     sender.connection.has_backup.store(true, Ordering::Relaxed);
     let revoked = shared.revocation(sender).map(|()| io::Error::other(AuthError::NotAdmitted));
     let kind = [(header::CONTENT_TYPE, "application/octet-stream")];
     let chunks = until(chunks, revoked);
-    // A client that has not asked for the error trailer must see the connection fail. Browsers send `TE`, but ignore trailers.
+    // An error during the backup is reported in a trailer only if the client has asked for that trailer by name. Other clients
+    // must see the connection fail. The header `TE` alone is not enough, because browsers send it but ignore trailers.
     if !headers.contains_key(header::TE) || !headers.contains_key(BackupBody::ERROR_TRAILER) {
         return (kind, Body::from_stream(chunks)).into_response();
     }
@@ -141,7 +144,8 @@ pub(crate) struct CatalogQuery {
     known: Option<u32>,
 }
 
-/// Sends the catalog, which is the state other than keys. A backup chain cannot get it from a watch.
+/// Sends the catalog, which is the state other than keys. A continuous backup needs this route, because its watch reports only
+/// changes of keys.
 pub(crate) async fn catalog(
     State(shared): State<Arc<Shared>>,
     audit: Audit,
@@ -155,7 +159,8 @@ pub(crate) async fn catalog(
     Ok(Json(form))
 }
 
-/// Records the newest time that a continuous backup can restore, as its writer reports it, and passes that on to the other members.
+/// Records a continuous backup's progress, which is the newest time that can be restored from it. The process that writes the
+/// backup reports this, and this node passes it on to the other members.
 pub(crate) async fn progress(
     State(shared): State<Arc<Shared>>,
     body: JsonBody<ChainProgressForm>,
@@ -170,7 +175,7 @@ pub(crate) async fn progress(
     Json(body.value)
 }
 
-/// How recent the cluster's backups are. It needs no leader, and takes less than a second.
+/// Reports how recent the cluster's backups are. This needs no leader, and takes less than a second.
 pub(super) async fn status(shared: &Shared) -> Option<BackupStatus> {
     let service = shared.api.service.as_ref().filter(|_| shared.api.cluster.status().cluster_id.is_some())?;
     let search =
@@ -197,7 +202,8 @@ fn count_elements(form: &RestoreForm) -> Result<usize, KvError> {
     let counts = catalog
         .chain(mirror)
         .map(|(name, text)| Shape::of(&name).count(&BASE64.decode(text.as_bytes()).unwrap_or_default()));
-    // A mirrored revision can have as many changes as the largest delete has keys.
+    // A mirror step copies the changes of one revision. That revision may be a range delete, so allow as many elements as the
+    // largest delete can remove keys.
     let (ops, max_ops) = (counts.sum(), limits::DELETE_CEILING_KEYS);
     if ops > max_ops { Err(KvError::TooManyOps { ops, max_ops }) } else { Ok(ops) }
 }
@@ -225,7 +231,8 @@ async fn run_step(
         Some(Step::RaiseRevision(_)) => Some(("restore raise-revision", String::new())),
         Some(Step::Catalog(_) | Step::Chunk(_) | Step::Mirror(_)) | None => None,
     };
-    // Members of cluster version 1 cannot apply backup rows in the format of release 0.1.0, so those must not enter their log.
+    // Mark a chunk in the backup format of release 0.1.0 as needing cluster version 2. Members of version 1 cannot apply such
+    // rows, so the chunk must not enter their log.
     let follows_version_2 = matches!(&step.step, Some(Step::Chunk(chunk)) if is_old_chunk(&chunk.rows));
     let written = shared.api.kv.write(Request { follows_version_2, ..Request::new(step) });
     let WriteReply { reply, .. } = match described {

@@ -1,8 +1,9 @@
-//! etcd's named checks under `/livez` and `/readyz`, in etcd's text format.
+//! Serves etcd's named health checks under `/livez` and `/readyz`, in etcd's text format.
 //!
 //! # Invariants
-//! The checks need no token, so a failure names only the node's state or an error code. At most [`READS_MAX_COUNT`] of them wait
-//! for a read. All checks of a probe use the same status, because the node's state can change between two of them.
+//! The checks need no token, so a failure reveals only the node's state or an error code. At most [`READS_MAX_COUNT`] checks
+//! wait for a read at a time. All checks of one request use the same snapshot of the node's status, because its state could
+//! change between two checks.
 
 use std::sync::atomic::Ordering;
 
@@ -13,7 +14,7 @@ use axum::response::{IntoResponse, Response};
 use crate::Shared;
 use crate::error::ApiError;
 
-/// Checks that wait for a read at a time. Further ones repeat the result of the last read.
+/// Maximum number of health checks that wait for a read at a time. Further checks return the result of the last read.
 pub(crate) const READS_MAX_COUNT: usize = 64;
 
 /// One of the named health checks that etcd serves under `/livez` and `/readyz`.
@@ -50,7 +51,7 @@ impl Check {
             (Self::NonLearner, _) if status.role == Role::Learner || shared.api.cluster.awaits_vote() => {
                 return Err("the member is a learner");
             }
-            // A node that finds corruption exits.
+            // `DataCorruption` always passes, because a node that finds corruption exits.
             (Self::NonLearner | Self::DataCorruption, _) => return Ok(()),
             (Self::LiveRead, WaitingForInit | Recovering | NoLeader | DiskExhausted | Removed) => {
                 return Ok(());
@@ -77,14 +78,15 @@ impl Check {
     }
 }
 
-/// Runs the checks of a probe if the query has `verbose` or `exclude`.
+/// Runs `checks`, except the excluded ones, if the query has the parameter `verbose` or `exclude`. Otherwise returns `None`.
 pub(crate) async fn all_if_asked(shared: &Shared, checks: &[Check], uri: &Uri) -> Option<Response> {
     let excluded: Vec<&str> = values(uri, "exclude").collect();
     if excluded.is_empty() && values(uri, "verbose").next().is_none() {
         return None;
     }
     let status = shared.api.cluster.status();
-    // Permanent learners serve all requests, so they are ready.
+    // Apply the check `NonLearner` only to a learner that waits to become a voter. A permanent learner serves all requests, so
+    // it is ready.
     let awaits_vote = status.state == NodeState::Serving && shared.api.cluster.awaits_vote();
     let is_wanted =
         |check: &&Check| (awaits_vote || **check != Check::NonLearner) && !excluded.contains(&check.name());

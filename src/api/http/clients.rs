@@ -80,7 +80,7 @@ pub(crate) async fn revoke(
         .find(|client| client.name == name)
         .map(|client| client.public_key.clone());
     let revoked = change(&shared, audit, Change::RevokeClient(ClientRevocation { name: name.clone() })).await;
-    // A client that is declared in the settings stays admitted, whatever the cluster says.
+    // Report an error if this node's settings also declare the client. It then stays admitted, even though the cluster has revoked it.
     ensure_not_configured(&shared, |known| known.name == name || Some(&known.public_key) == key.as_ref())?;
     revoked.map(|()| Json(json!({ "revoked": name })))
 }

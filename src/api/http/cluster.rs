@@ -142,7 +142,7 @@ pub(crate) async fn cluster(
     Json(WithBackups::new(ClusterOverview { status: shared.api.cluster.status(), nodes }, backups))
 }
 
-/// Which failures the cluster survives, and what to change.
+/// Diagnoses the cluster for `aspen doctor`: which failures it survives, and what to change.
 pub(crate) async fn doctor(
     State(shared): State<Arc<Shared>>,
 ) -> Result<Json<WithBackups<Diagnosis>>, ApiError> {

@@ -89,8 +89,8 @@ pub(crate) async fn iroh_metrics(State(shared): State<Arc<Shared>>) -> impl Into
     ([(header::CONTENT_TYPE, OPEN_METRICS_CONTENT_TYPE)], open_metrics(&(shared.api.render_iroh_metrics)()))
 }
 
-/// Makes OpenMetrics of a page that is partly in the format of Prometheus: the family of a counter has no `_total` in
-/// its name, no line is empty, and the last line is `# EOF`.
+/// Converts a page of metrics that is partly in Prometheus's text format to OpenMetrics. Removes the suffix `_total` from the
+/// names in `HELP` and `TYPE` lines, removes empty lines, and ends the page with `# EOF`.
 pub(crate) fn open_metrics(page: &str) -> String {
     let family = |line: &str| match line.splitn(4, ' ').collect::<Vec<_>>()[..] {
         ["#", kind @ ("HELP" | "TYPE"), name, rest] => {

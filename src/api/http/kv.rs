@@ -43,7 +43,8 @@ async fn run_write(
     let encoding = form.encoding;
     let write = |etcd: Etcd, caller: Caller, mut request: Request| async move {
         etcd.ensure_allowed(&caller, &request).await?;
-        // A read-only client needs no session, and must not evict the sessions of writers.
+        // Drop the request's session if the client may not write. Sessions only make retried writes take effect once, and
+        // read-only clients must not evict the sessions of writers.
         request.session.take_if(|_| etcd.ensure_writer(&caller).is_err());
         let is_read =
             request.session.is_none() && matches!(&request.op, Some(Op::Txn(txn)) if txn.only_reads());
@@ -56,7 +57,8 @@ async fn run_write(
             Err(KvError::Compacted { .. }) if is_compaction => Box::pin(already_compacted(&etcd)).await?,
             written => written?,
         };
-        // Applying a write from the log detects changed permissions. A read-only transaction may bypass the log, so it is checked here.
+        // If permissions change meanwhile, a write is refused when it is applied from the log. A read-only transaction may
+        // bypass the log, so check for such a change here.
         if is_read {
             etcd.ensure_current(&caller)?;
         }
@@ -75,7 +77,8 @@ async fn run_write(
     output::write_out(reply_bytes, move || Ok(page(&WriteReplyForm::new(&reply, encoding)?, share))).await?
 }
 
-/// The successful reply to a compaction of an already compacted revision, which makes retries safe. etcd's API returns an error instead.
+/// Builds a successful reply for a compaction whose revision is already compacted, so that a compaction is safe to retry. etcd's
+/// API returns an error in this case.
 async fn already_compacted(shared: &Shared) -> Result<WriteReply, Refusal> {
     let service = shared.service()?;
     let reply = Reply { revision: service.leader_reads.refresh().await?.into(), ..Reply::default() };
@@ -110,11 +113,12 @@ pub(crate) async fn read(
     output::write_out(reply_bytes, answer).await?
 }
 
-/// Reads the state before the first write, which has no keys. A read of the newest state supplies the reply's revision
-/// and its staleness.
+/// Reads at revision 0, the state before the first write, so the result has no keys. The reply's current revision and staleness
+/// come from a read of the newest state.
 async fn read_at_zero(shared: &Shared, request: RangeRequest) -> Result<ReadReply, KvError> {
     let service = shared.api.service.as_ref();
-    // The backend hiqlite keeps no history, and refuses revision 1 as soon as it has a newer one.
+    // The backend hiqlite keeps no history, so a read at revision 0 must fail once it has moved on. Ask it for revision 1, which
+    // it refuses as soon as it has a newer one.
     let revision = if service.is_some() { 0 } else { 1 };
     let newest = shared.api.kv.read(RangeRequest { revision, limit: 1, keys_only: true, ..request }).await?;
     let requested = Revision(0);

@@ -20,9 +20,10 @@ use crate::auth::authenticate::Credentials;
 use crate::auth::policy::Policy;
 use crate::error::ApiError;
 
-/// The node in the path, which the sender may operate.
+/// The ID of the node that the path names, extracted only if the sender may run operations on that node.
 ///
-/// A member without a leader may not know of a revocation, so it lets users and clients operate only itself.
+/// A member without a leader may have missed a revocation of permissions. So it lets users and clients run operations only on
+/// that member itself, and not on other nodes.
 pub(crate) struct TargetNode(String);
 
 impl FromRequestParts<Arc<Shared>> for TargetNode {
@@ -68,7 +69,7 @@ pub(crate) async fn snapshot(
     ask(&shared, &id, AgentRequest::Snapshot, take).await
 }
 
-/// Copies the state into a smaller file.
+/// Defragments a node's state, by copying it into a smaller file.
 pub(crate) async fn compact_files(
     State(shared): State<Arc<Shared>>,
     TargetNode(id): TargetNode,

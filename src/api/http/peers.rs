@@ -1,5 +1,5 @@
-//! Tickets and known peers: what a node exchanges with others at runtime, so that a new address
-//! needs no restart.
+//! The routes that list, add and remove a node's peers at runtime, so that a new address needs no restart. A peer is given by
+//! its ticket, a string with its key and addresses.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use crate::auth::authenticate::Credentials;
 use crate::auth::policy::Policy;
 use crate::error::{ApiError, PeerError};
 
-/// What the API needs of the transport.
+/// The operations on tickets and peers that the API needs from the transport layer.
 #[async_trait]
 pub trait PeerExchange: Send + Sync + 'static {
     /// This node's own ticket, with the addresses that it has now.
@@ -35,12 +35,14 @@ pub trait PeerExchange: Send + Sync + 'static {
     /// Generates a join ticket, and returns it with the hash of its secret. Returns `None` while this node has no cluster.
     fn draw_join_ticket(&self) -> Option<(String, SecretHash)>;
 
-    /// A new ticket that admits the key of one client, with the hash of its secret. None without a cluster over iroh.
+    /// Generates a ticket with which one client can get its key admitted, and returns it with the hash of its secret. Returns
+    /// `None` unless this node belongs to a cluster that uses iroh.
     fn draw_client_ticket(&self) -> Option<(String, SecretHash)> {
         None
     }
 
-    /// A ticket without a secret, for a client whose key is admitted. None without a cluster over iroh.
+    /// Returns a ticket without a secret, for a client whose key is already admitted. Returns `None` unless this node belongs to
+    /// a cluster that uses iroh.
     fn cluster_ticket(&self) -> Option<String> {
         None
     }
@@ -78,8 +80,9 @@ pub(crate) async fn add(
         tickets.iter().map(|ticket| exchange.parse_ticket(ticket)).collect::<Result<Vec<Peer>, _>>()
     };
     let peers = shared.parsing.run(parsed).await??;
-    // New addresses can bring a quorum back. But a new key gets lasting access, which a revoked administrator must not be
-    // able to grant on a member that is cut off.
+    // Updating the addresses of known peers needs no leader, because it can be what restores the quorum. But a new key gets
+    // lasting access, so the leader must confirm the sender's permissions. Otherwise a revoked administrator could add a key on
+    // a member that is cut off.
     let keys: Vec<_> = shared.api.peers.known_peers().iter().map(|known| known.public_key).collect();
     if peers.iter().any(|peer| !keys.contains(&peer.info.public_key)) {
         shared.authorize(Policy::OPERATION, &sender).await?;
@@ -89,7 +92,7 @@ pub(crate) async fn add(
     Ok(Json(known(&shared)))
 }
 
-/// Removes a declared peer from this node.
+/// Removes a peer from this node, if it was added at runtime and is not a member.
 pub(crate) async fn remove(
     State(shared): State<Arc<Shared>>,
     audit: Audit,

@@ -24,7 +24,7 @@ pub(crate) async fn readable(
     let candidates: BTreeSet<Bytes> =
         granted.into_iter().map(|range| range.key).chain([Bytes::new()]).collect();
     let mut prefixes: Vec<Bytes> = Vec::new();
-    // In this order a prefix comes right before those that it includes.
+    // The candidates are sorted, so a prefix comes right before the longer prefixes that begin with it.
     for prefix in candidates {
         let is_included = prefixes.last().is_some_and(|shorter| prefix.starts_with(shorter));
         if !is_included && shared.ensure_may_read(&caller, &KeyRange::prefix(prefix.clone())).is_ok() {

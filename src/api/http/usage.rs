@@ -1,4 +1,5 @@
-//! The load and the sizes below a prefix. Both need the permission to read all keys of that prefix.
+//! Measures the request load (`aspen top`) and the size of the data (`aspen du`) under a key prefix. Both need the permission to
+//! read all keys with that prefix.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -22,13 +23,14 @@ use crate::error::ApiError;
 use crate::traffic::ranking::Ranking;
 use aspen_store::memory::fair_queue::{FairQueue, Permit};
 
-/// Concurrent measurements for callers with the role root. All others share as many again, so they cannot delay an operator.
+/// Maximum number of concurrent measurements for callers with the role root. All other callers share a separate limit of the
+/// same size, so they cannot delay an operator.
 const TURNS_MAX_COUNT: usize = 3;
 
 /// Measurements that may wait in each of the two queues.
 const WAITING_MAX_COUNT: usize = 256;
 
-/// Time after which the sizes so far are returned.
+/// Time after which a measurement of sizes stops, and returns what it has counted so far.
 const SIZES_TIMEOUT_MS: u64 = 25_000;
 
 const _: () = assert!(SIZES_TIMEOUT_MS + limits::REQUEST_TIMEOUT_MS < limits::HTTP_REQUEST_TIMEOUT_MS);
@@ -117,7 +119,8 @@ async fn join_or_begin(shared: &Shared, sender: &Credentials, form: &TopForm) ->
         let counting = AssertUnwindSafe(async move { agents.measure_load(&asked).await });
         let counts = counting.catch_unwind().map(Result::ok).boxed().shared();
         shared.usage_turns.running().push((form.clone(), counts.clone()));
-        // The members count to the end even if all callers go, so the turn must last as long.
+        // The members keep measuring even if all callers go away. So hold `turn`, the slot for one concurrent measurement, until
+        // they have finished.
         tokio::spawn(counts.clone().map(|_| drop(turn)));
         counts
     }))

@@ -1,4 +1,4 @@
-//! Watches for browsers, `curl` and Aspen's own clients: server-sent events.
+//! Serves watches as server-sent events, to browsers, `curl` and Aspen's own clients.
 
 mod sse;
 
@@ -34,7 +34,8 @@ const WATCH_IDLE_MS: u64 = 5_000;
 /// The header in which a reconnecting browser sends the ID of the last event that it has received.
 const LAST_EVENT_ID: &str = "last-event-id";
 
-/// One event in chunks. An error breaks the connection off, and clients discard the incomplete event.
+/// One server-sent event, as a stream of chunks. An error in the stream aborts the connection, and clients then discard the
+/// incomplete event.
 type Message = BoxStream<'static, Result<Bytes, ChunkError>>;
 
 /// A watch that is sent as server-sent events.
@@ -67,7 +68,7 @@ pub(crate) async fn watch(
     let caller = shared.caller(&sender)?;
     let range = form.range()?;
     shared.ensure_may_read(&caller, &range)?;
-    // A browser reconnects with the original URL, so its header overrides `from`.
+    // `Last-Event-ID` overrides the parameter `from`, because a browser that reconnects sends the original URL again.
     let from = match after_last_event(&headers)? {
         Some(next) => Some(next),
         None => first_revision(form.from)?,
@@ -77,7 +78,8 @@ pub(crate) async fn watch(
     if sender.needs_leader {
         leader_reads.refresh().await?;
     }
-    // A watch without a start revision begins after any revision that this node has passed on from the leader but not yet applied.
+    // This node may have returned a revision to a client, in a reply from the leader, that it has not applied yet. A watch
+    // without a start revision must begin after that revision.
     let shown = leader_reads.returned_but_unapplied();
     let from = from.or(shown.map(Revision::next));
     let compacted = reader.compacted_revision();
@@ -96,7 +98,7 @@ pub(crate) async fn watch(
     let mut changes = reader.watch();
     let watched = Watched { range: range.clone(), puts: true, deletions: true, with_previous: form.previous };
     let newest = changes.add(0, watched, from);
-    // The client learns at once that the watch has begun, and where.
+    // The first event has no changes. It tells the client at once that the watch has begun, and after which revision.
     let sent = from.map_or(newest, |from| Revision(from.0 - 1));
     let stopping = shared.api.stopping.clone();
     let revoked = shared.revocation(&sender).boxed();
@@ -184,7 +186,8 @@ impl EventStream {
             };
             let Ok(news) = news else {
                 self.changes.ask_progress();
-                // A watch that waits to read the history has made no progress. It repeats its revision as a keep-alive.
+                // A watch that is still waiting to read past changes has no progress to report. Send its last revision again, as
+                // a keep-alive.
                 if self.changes.progress_of_each([0].into_iter()).is_empty() {
                     return Ok(short(sse::progress(self.sent)));
                 }
@@ -241,7 +244,7 @@ fn ensure_encodable(events: &[Event], encoding: Encoding) -> Result<(), KvError>
         encoding == Encoding::Utf8 && bytes.any(|bytes| std::str::from_utf8(bytes).is_err())
     };
     let Some(event) = events.iter().find(is_binary) else { return Ok(()) };
-    // Building the JSON body fails with an error that names the field.
+    // Build the event's JSON only to get its error, which names the field that is not UTF-8.
     let form = ChangesForm::new(revision_of(event), std::slice::from_ref(event), encoding);
     form.map(drop).map_err(|error| KvError::BadRequest { reason: error.to_string() })
 }

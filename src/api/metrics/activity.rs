@@ -1,8 +1,8 @@
-//! The load from clients, and its samples of the last ten minutes.
+//! Measures the load from clients, and keeps samples of it for the last ten minutes.
 //!
 //! # Invariants
-//! The times of the samples are multiples of `SAMPLE_INTERVAL_MS`, rise strictly, and span less than
-//! `HISTORY_MS`, even if the clock is set.
+//! The times of the samples are multiples of `SAMPLE_INTERVAL_MS`, rise strictly, and span less than `HISTORY_MS`. This holds
+//! even if the system clock is changed.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};

@@ -42,8 +42,8 @@ const CODES: [&str; 17] = [
     "Unauthenticated",
 ];
 
-/// Services whose series exist before their first call, because etcd's panels would be empty without them. All methods with
-/// all codes would be 900 series.
+/// The gRPC services whose metric series are created before their first call, because the panels of etcd's dashboards would be
+/// empty without them. Creating the series of all methods with all status codes would make 900.
 const PANEL_SERVICES: [&str; 3] = ["etcdserverpb.KV", "etcdserverpb.Watch", "etcdserverpb.Lease"];
 
 /// How the duration of a method's calls is measured.
@@ -52,7 +52,7 @@ enum Timing {
     /// The time until the response begins, which a slow reader does not prolong.
     UntilResponse,
     UntilEnd,
-    /// The method waits for other clients, which etcd's alert would report as a slow server.
+    /// The method is not timed, because it waits for other clients. etcd's alert would report that wait as a slow server.
     Untimed,
 }
 
@@ -118,7 +118,8 @@ impl MethodMetrics {
     }
 }
 
-/// A call in progress, which is counted as handled when it is dropped. If it has no code by then, its client has left.
+/// A call in progress, which is counted as handled when it is dropped. If it has no gRPC status code by then, its client has
+/// disconnected.
 pub(crate) struct CountedCall {
     method: Arc<MethodMetrics>,
     /// When the call began. It is `None` once its duration is recorded, or if the method is not timed.
@@ -177,7 +178,7 @@ impl HttpBody for CountedBody {
             Some(Ok(frame)) => match frame.data_ref() {
                 Some(data) => {
                     call.method.sent_bytes.increment(data.len() as u64);
-                    // A body of known length is not polled again.
+                    // A body of known length is not polled again after its last data, so count the call as successful now.
                     body.is_end_stream().then_some(Code::Ok)
                 }
                 None => frame.trailers_ref().and_then(code_in),

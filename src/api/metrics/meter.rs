@@ -15,7 +15,8 @@ pub(crate) struct Meter {
     failed: Counter,
     pending: Gauge,
     seconds: Histogram,
-    // The registry's handles cannot be read, so samples come from these two.
+    // The number and the total duration of requests, for the samples of the load. They are kept here too, because the values of
+    // the registry's metrics cannot be read back.
     count: AtomicU64,
     sum_us: AtomicU64,
 }
@@ -82,7 +83,7 @@ impl Drop for Timer<'_> {
     }
 }
 
-/// A client's own mistake, such as an unknown lease, must not raise an alert.
+/// Whether an error is the cluster's fault. A client's own mistake, such as an unknown lease, is not, and must not raise an alert.
 fn is_fault_of_cluster(error: &KvError) -> bool {
     error.is_transient() || matches!(error, KvError::DiskFull { .. } | KvError::Storage { .. })
 }

@@ -45,7 +45,7 @@ impl OwnCluster {
         self.named(controller).map(|own| own.value().clone())
     }
 
-    /// The id as etcd's messages have it; 0 while the node belongs to no cluster.
+    /// The cluster ID as the number in etcd's response headers, or 0 while the node belongs to no cluster.
     pub(crate) fn number(&self, controller: &dyn ClusterController) -> u64 {
         self.named(controller).map_or(0, |own| own.id().number())
     }

@@ -1,8 +1,9 @@
-//! Refuses what a browser sends for another site.
+//! Refuses requests that a browser sends on behalf of another site's page.
 //!
 //! If no token is required, every program on the machine may read and write, including a browser. Web pages must not get that
-//! access. A browser names the site that a request comes from in its headers. A page whose host name was made to resolve to this
-//! machine (DNS rebinding) is recognized by that name. Programs such as curl, and probes, show neither sign.
+//! access. Two signs reveal such a request. First, a browser's headers name the site that the request comes from. Second, if a
+//! page has made its own host name resolve to this machine (DNS rebinding), the request is addressed to that foreign name.
+//! Probes and programs such as curl show neither sign.
 
 use std::net::IpAddr;
 
@@ -20,14 +21,14 @@ const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 /// Refuses a request that a page of another site has sent.
 pub(crate) fn refuse(head: &Parts, channel: &Channel, names: &[AllowedHost]) -> Result<(), ApiError> {
     let has_tls = matches!(channel, Channel::Tls(_));
-    // Browsers speak HTTP/2 over TLS alone.
+    // Browsers use HTTP/2 only over TLS, so a plaintext HTTP/2 request is not from a browser.
     if head.version == Version::HTTP_2 && !has_tls {
         return Ok(());
     }
     let text = |name| head.headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
     let host = text(header::HOST).or_else(|| Some(head.uri.authority()?.as_str().into()));
-    // With TLS, the browser has checked that the name is this node's. A Unix socket is no exception, because
-    // `ssh -L` or a proxy can lead a browser there.
+    // Check the host name against DNS rebinding. With TLS that is not needed, because the browser has verified that the name is
+    // this node's. Requests on a Unix socket are checked too, because `ssh -L` or a proxy can connect a browser to it.
     if let Some(host) = &host
         && !has_tls
         && !is_address(host)
@@ -57,7 +58,8 @@ fn without_port(host: &str) -> &str {
 fn is_address(host: &str) -> bool {
     let name = without_port(host);
     let bare = name.strip_prefix('[').and_then(|name| name.strip_suffix(']')).unwrap_or(name);
-    // Browsers let pages send requests to the unspecified address, without saying whose page it is.
+    // The unspecified address, such as `0.0.0.0`, does not count: browsers let pages send requests to it without the headers
+    // that name the page's site.
     let is_ip = |text: &str| text.parse::<IpAddr>().is_ok_and(|ip| !ip.is_unspecified());
     bare.eq_ignore_ascii_case("localhost") || is_ip(bare) || is_ip(host)
 }

@@ -1,7 +1,8 @@
-//! Refuses a request without a valid token as etcd does, because etcd's clients log in again only if they get its code and text.
+//! Refuses a request that has no valid token with etcd's own error code and text, because etcd's clients log in again only if
+//! they get those.
 //!
-//! Aspen has reasons that etcd lacks, such as a node's token or a revoked client. They go beside etcd's text: in the gRPC
-//! metadata `aspen-reason`, and in the field `aspen` of the gateway's JSON.
+//! Aspen also refuses for reasons that etcd lacks, such as a node's token or a revoked client. Aspen's reason is sent in
+//! addition to etcd's text: in the gRPC metadata `aspen-reason`, and in the field `aspen` of the JSON gateway's response.
 
 use aspen_model::{AuthError, KvError};
 use axum::Json;
@@ -13,7 +14,8 @@ use crate::auth::authenticate::Credentials;
 use crate::error::ApiError;
 use crate::refusal::{Refusal, error_form, refused, refused_as_json};
 
-/// The response to a call of one of etcd's methods, if `error` means that its token is missing, wrong or revoked.
+/// Builds etcd's error response if `error` means that the sender's token is missing, wrong or revoked. Returns `None` for other
+/// errors.
 pub(super) fn response(error: &ApiError, sender: &Credentials, is_grpc: bool) -> Option<Response> {
     let refusal = Refusal::from(match error {
         ApiError::Unauthorized { .. } if sender.token().is_none() => AuthError::NoUser,

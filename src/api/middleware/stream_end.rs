@@ -20,7 +20,7 @@ impl Shared {
     }
 }
 
-/// The items of a stream until `end` returns an error, which is the last item.
+/// Passes on `items` until the future `end` completes. The error that `end` returns is then the last item of the stream.
 pub(crate) fn until<T, E>(
     items: impl Stream<Item = Result<T, E>> + Unpin,
     end: impl Future<Output = E>,

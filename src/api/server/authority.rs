@@ -1,12 +1,13 @@
-//! Removes an `:authority` that is no valid host from the header blocks of one HTTP/2 connection.
+//! Removes the `:authority` field from the requests of one HTTP/2 connection if its value is not a valid host.
 //!
-//! gRPC clients put their whole target there, such as `#initially=[http://a:1]` or `/run/etcd.sock`. etcd ignores the
-//! value, h2 resets the stream. h2 accepts a request without the field, so the field is removed and nothing is put in its
-//! place: no request gets a host that its client did not send. The upstream report is
+//! gRPC clients put their whole target into that field, such as `#initially=[http://a:1]` or `/run/etcd.sock`. etcd ignores the
+//! value, but the `h2` crate resets the stream. h2 does accept a request without the field. So the field is removed, and not
+//! replaced: no request gets a host that its client did not send. The upstream report is
 //! <https://github.com/hyperium/h2/pull/487>.
 //!
-//! A block is HPACK (RFC 7541). A field either refers to a table entry by its index, or is a literal, which may become the
-//! newest entry (index 62). A removed literal never enters h2's table, so the indices of older entries are lowered:
+//! Header blocks are encoded with HPACK (RFC 7541). A field is either the index of a table entry, or a literal, which may be
+//! added to the table as its newest entry (index 62). A removed literal enters the client's table but not h2's, so the filter
+//! lowers the indices of older entries:
 //!
 //! ```text
 //! 41 02 "/a"        :authority /a, becomes entry 62    removed
@@ -16,8 +17,8 @@
 //! ```
 //!
 //! # Invariants
-//! * Indices count from the newest entry, and h2 stores a part of what the client stores. So h2 still has every entry
-//!   that the client may refer to, and neither sizes nor evictions need to be tracked here.
+//! * Indices count from the newest entry, and h2's table holds a subset of the entries that the client has added. So h2 still
+//! has every entry that the client may refer to, and the filter need not track sizes or evictions.
 //! * Only the value of a literal `:authority` is decoded. Most clients send one for each connection.
 //! * A block never grows.
 
@@ -57,7 +58,8 @@ impl AuthorityFilter {
     pub(super) fn filter(&mut self, mut block: &[u8], output: &mut Vec<u8>) -> Option<()> {
         while let Some(&first) = block.first() {
             match first {
-                // An index of one byte, other than `AUTHORITY_INDEX`, stays as it is while no entry is removed.
+                // Fast path: a field that is a one-byte index, other than `AUTHORITY_INDEX`, is copied unchanged as long as no
+                // table entry was removed.
                 0x82..=0xfe if self.removed == 0 => output.push(*block.split_off_first()?),
                 0x80.. => {
                     let index = take_integer(&mut block, 0x7f)?;
@@ -79,7 +81,8 @@ impl AuthorityFilter {
         Some(())
     }
 
-    /// Returns whether the literal is an `:authority`, and whether it was removed.
+    /// Copies one literal field from `block` to `output`, unless it is an invalid `:authority`. Returns whether the field is an
+    /// `:authority`, and whether it was removed.
     fn filter_literal(&self, block: &mut &[u8], mask: u8, output: &mut Vec<u8>) -> Option<(bool, bool)> {
         let kind = block.first()? & !mask;
         let index = take_integer(block, mask)?;
@@ -100,14 +103,15 @@ impl AuthorityFilter {
         Some((is_authority, is_removed))
     }
 
-    /// The index that an entry of the client has in h2's table.
+    /// Converts an index in the client's table to the index of the same entry in h2's table, which lacks the removed entries.
     fn lowered(&self, index: u32) -> Option<u32> {
         let newer = bit_of(index)?.saturating_sub(1);
         Some(index - (self.removed & newer).count_ones())
     }
 }
 
-/// The bit of an entry: 0 for a static one, and `None` beyond the largest table.
+/// Returns the bit that represents a table entry in the filter's bit sets. It is 0 for an entry of the static table, and `None`
+/// if the index is beyond the largest possible table.
 fn bit_of(index: u32) -> Option<u128> {
     index.checked_sub(NEWEST_INDEX).map_or(Some(0), |age| 1_u128.checked_shl(age))
 }
@@ -129,7 +133,7 @@ impl<'a> Text<'a> {
         self.bytes == if self.is_huffman { NAME_IN_HUFFMAN } else { NAME }
     }
 
-    /// Applies the parser that h2 applies.
+    /// Whether h2 would accept this text as the value of `:authority`. It uses the same parser as h2.
     fn is_valid_authority(&self) -> bool {
         if !self.is_huffman {
             return Authority::try_from(self.bytes).is_ok();

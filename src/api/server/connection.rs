@@ -1,18 +1,19 @@
 //! Decides which connections are admitted, and holds the state that the requests of a connection share.
 //!
-//! A connection from another machine is unauthenticated until one of its requests is authorized. Unauthenticated
-//! connections must not use up the slots of clients with the token, nor those of probes.
+//! Each admitted connection takes a slot. A connection from another machine counts as unauthenticated until one of its requests
+//! is authorized. Unauthenticated connections must not use up the slots that clients with a token and health probes need.
 //!
 //! # Invariants
-//! * There are as many connections as the limits on open files and memory allow. One source leaves a sixteenth of them to
-//!   others. All loopback addresses together count as one source.
-//! * Up to `HTTP_UNAUTHENTICATED_MAX_COUNT` of them are unauthenticated, half of all at most, and from one source
-//!   `HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT`. Further ones of that source are closed.
-//! * The unauthenticated connections of [known addresses](super::known_sources) have half of the remaining slots.
-//!   Beyond those, the limits above apply.
-//! * If no slot is left, a connection is served one request, or two seconds of HTTP/2, so that a probe gets its answer and any
-//!   other client gets an error that names the limit. The newest `HTTP_PROBES_MAX_COUNT` such connections are kept, because a probe
-//!   sends its request at once. A few that carry an operator's request, such as a backup, are kept until it is answered.
+//! * The number of slots follows from the limits on open files and memory. One source address may take all but a sixteenth of
+//! the slots. All loopback addresses together count as one source.
+//! * At most `HTTP_UNAUTHENTICATED_MAX_COUNT` connections, and at most half of all, are unauthenticated. One source may have
+//! `HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT` of those, and its further connections are closed.
+//! * Half of the remaining slots are available to the unauthenticated connections of [known addresses](super::known_sources).
+//! Once those slots are taken, the limits above apply to known addresses too.
+//! * If no slot is left, a new connection is still served for one request, or for two seconds of HTTP/2. A health probe thus
+//! gets its answer, and any other client gets an error that names the limit. Only the newest `HTTP_PROBES_MAX_COUNT` such
+//! connections are kept, because a probe sends its request at once. A few that carry an operator's request, such as a backup,
+//! are kept until that request is answered.
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -30,8 +31,8 @@ use super::tls::ClientCertificate;
 use aspen_access::connection_limit::{ConnectionLimit, Slot, Source};
 use aspen_access::open_files::HTTP_PROBES_MAX_COUNT;
 
-/// Connections from other machines on which no request was admitted yet. The rest is left to clients with the
-/// token.
+/// The most connections from other machines on which no request was authorized yet. The remaining slots are left to clients that
+/// have a token.
 const HTTP_UNAUTHENTICATED_MAX_COUNT: usize = 2_048;
 
 /// Unauthenticated connections from one address. It is far more than a client opens at once, and it takes eight addresses
@@ -45,19 +46,21 @@ const OWN_HEALTH_CALLS_MAX_COUNT: usize = 2;
 
 const THIS_MACHINE: Source = Source::Ip(IpAddr::V4(Ipv4Addr::LOCALHOST));
 
-/// The slots for connections.
+/// Counts the node's client connections against their limits. Each admitted connection holds a slot until it closes.
 pub(crate) struct ConnectionSlots {
     max_count: usize,
     all: ConnectionLimit,
     unauthenticated: ConnectionLimit,
     known: Arc<KnownSources>,
-    /// The connections without a slot, the oldest first. Each ends when its token is cancelled.
+    /// The cancellation tokens of the connections that got no slot and are served only briefly, the oldest first. Cancelling a
+    /// token closes its connection.
     probes: VecDeque<CancellationToken>,
 }
 
 /// Whether a new connection gets a slot within the connection limit, or is served only briefly.
 pub(crate) enum ConnectionSlot {
-    /// The connection has a slot. One from another machine also holds a slot for unauthenticated ones, until a request is authorized.
+    /// The connection is within the limit, and holds `slot`. If it comes from another machine, it also holds a slot of the
+    /// separate limit on unauthenticated connections, until one of its requests is authorized.
     Granted { slot: Slot, unauthenticated: Option<Slot> },
     /// No slot is left. The connection is served briefly, and is closed when this token is cancelled.
     ForProbe(CancellationToken),
@@ -67,11 +70,13 @@ pub(crate) enum ConnectionSlot {
 #[derive(Debug)]
 pub(crate) enum Channel {
     Plain,
-    /// The permissions of the socket's file have admitted the client, so it needs no token to use keys.
+    /// A Unix socket. The permissions of the socket's file decide who may connect, so the client needs no token to read and
+    /// write keys.
     Unix,
-    /// The certificate is present if the node asks for one.
+    /// TCP with TLS. The client's certificate is present if the node requires client certificates.
     Tls(Option<ClientCertificate>),
-    /// Through an `aspen connect` that has this key and listens at this address.
+    /// A tunnel from the command `aspen connect`. `key` is that command's public key, and `listen` is the address on which it
+    /// accepts local clients.
     Tunnel {
         key: PublicKey,
         listen: SocketAddr,
@@ -82,33 +87,39 @@ pub(crate) enum Channel {
 #[derive(Debug)]
 pub(crate) struct Connection {
     pub(crate) channel: Channel,
-    /// Whether `http_addr` has TLS, which this connection may lack.
+    /// Whether the node serves TLS on its main client address, `http_addr`. This connection may have arrived another way, without TLS.
     pub(crate) node_has_tls: bool,
     pub(crate) caller: SocketOwner,
     /// The client's address, or `None` if the connection comes from this machine or through a tunnel.
     pub(crate) origin: Option<Origin>,
-    /// The slot among unauthenticated connections, which one from another machine holds until a request is authorized.
+    /// This connection's slot in the limit on unauthenticated connections. A connection from another machine holds it until one
+    /// of its requests is authorized.
     unauthenticated: Mutex<Option<Slot>>,
     /// Cancelled once a request was authorized, or the client has shown a certificate.
     pub(crate) authenticated: CancellationToken,
     /// Whether the connection is beyond the limit, and so is served only briefly.
     pub(crate) is_for_probe: bool,
-    /// Set if it has no ordinary slot, but one of those that are reserved for operators.
+    /// Set if this connection exceeds the connection limit, but has taken one of the extra slots that are reserved for
+    /// operators' requests.
     pub(crate) operator_slot: Arc<OnceLock<OwnedSemaphorePermit>>,
-    /// The one login slot that is reserved for this connection. The HTTP/2 timeout for authenticating waits for the login that holds it.
+    /// A semaphore with one permit, which reserves one login for this connection. While a login holds the permit, the timeout
+    /// for unauthenticated HTTP/2 connections waits for that login to finish.
     pub(crate) login: Arc<Semaphore>,
     pub(crate) health_calls: Arc<Semaphore>,
-    /// The bytes that this connection's calls currently use of the memory that was reserved for them when it was accepted.
+    /// How many bytes of this connection's allowance its calls currently use. The allowance is the memory that was reserved for
+    /// those calls when the connection was accepted.
     pub(crate) used_allowance_bytes: Arc<AtomicUsize>,
-    /// Cancelled once a body has stalled while another one of this connection waited for memory. From then on, its large bodies are read
-    /// while they still wait in the queue for memory, so that their frames do not block those of other bodies.
+    /// Cancelled once a request body has stalled while another body on this connection was waiting for memory. The unread frames
+    /// of the waiting body may be blocking the stalled one. So from then on, this connection's large bodies are read even while
+    /// they wait for memory.
     pub(crate) needs_read_ahead: CancellationToken,
     pub(crate) inflow: Arc<Inflow>,
     /// Set once a backup or a snapshot has begun on this connection. Its client may then pause for longer.
     pub(crate) has_backup: AtomicBool,
 }
 
-/// Connections from one address. Nearly all can come from there, as behind a proxy, and other clients still get in.
+/// The most connections that one address may have, out of `max_count`. One address may have nearly all, as a proxy needs, but a
+/// sixteenth remains for other clients.
 fn of_source_max_count(max_count: usize) -> usize {
     max_count - max_count / 16
 }
@@ -164,7 +175,8 @@ impl ConnectionSlots {
         }
     }
 
-    /// A slot for a connection of an admitted client, if one is left.
+    /// Takes a slot for a connection that comes through the tunnel of the admitted client with this key. Returns `None` if no
+    /// slot is left.
     pub(crate) fn admit_client(&self, key: PublicKey) -> Option<Slot> {
         self.all.take(Source::Client(key))
     }
@@ -218,14 +230,16 @@ impl Connection {
         self.health_calls.available_permits() < OWN_HEALTH_CALLS_MAX_COUNT
     }
 
-    /// Returns whether the connection may idle. An unauthenticated one needs one of the slots for addresses that have authenticated.
+    /// Returns whether the connection may stay open while it is idle. An authenticated connection always may. An unauthenticated
+    /// one tries to take one of the slots that are reserved for addresses from which a client has authenticated before.
     pub(crate) fn try_keep(&self) -> bool {
         let mut unauthenticated = self.unauthenticated.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(slot) = unauthenticated.as_mut() else { return true };
         self.origin.as_ref().is_some_and(|origin| origin.try_make_spare(slot))
     }
 
-    /// Frees the slot among unauthenticated connections and lifts their limits, once a request was authorized.
+    /// Marks the connection as authenticated, because one of its requests was authorized. This frees its slot for
+    /// unauthenticated connections, and lifts the limits that apply to those.
     pub(crate) fn note_authenticated(&self) {
         if !self.authenticated.is_cancelled() {
             self.unauthenticated.lock().unwrap_or_else(PoisonError::into_inner).take();

@@ -16,8 +16,8 @@ use crate::HTTP_HEADER_MAX_BYTES;
 /// Largest payload of a frame. It is the default of HTTP/2.
 pub(super) const FRAME_MAX_BYTES: u32 = 16 * 1024;
 
-/// Largest total size of the frames of one header block, with their heads. h2 answers a somewhat too large request with
-/// 431, and ends the connection at this size too.
+/// The largest total size of the frames of one header block, including their frame headers. h2 also ends the connection at this
+/// size. It answers a request whose headers are only somewhat too large with status 431.
 pub(super) const BLOCK_MAX_BYTES: usize = 4 * HTTP_HEADER_MAX_BYTES;
 
 /// Capacity that a buffer keeps between uses. Ordinary requests fit, so they allocate nothing.
@@ -61,7 +61,7 @@ impl Head {
 /// What the next bytes of the input are.
 #[derive(Clone, Copy, Debug)]
 enum Next {
-    /// Bytes that pass unchanged, and then a head.
+    /// The next `left` bytes pass unchanged. The header of the next frame follows them.
     Passed { left: usize },
     /// The rest of a head.
     Head { bytes: [u8; HEAD_BYTES], filled: usize },
@@ -84,7 +84,8 @@ pub(super) struct FrameFilter {
     block: Vec<u8>,
     filtered: Vec<u8>,
     authorities: AuthorityFilter,
-    /// The number of frames seen, less those for which the reader has yielded already. It decides when the reader yields next.
+    /// The number of filtered frames, minus those that the connection's reader has already passed to h2 in earlier batches. The
+    /// reader yields to other tasks after each batch, and uses this count to size the next one.
     pub(super) frames_count: usize,
 }
 
@@ -112,7 +113,7 @@ impl FrameFilter {
         if self.try_filter(input, output).is_none() {
             tracing::debug!("an HTTP/2 client sent a frame or header block that is malformed or too large");
             self.next = Next::Discarded;
-            // h2 answers a CONTINUATION frame that continues nothing with GOAWAY.
+            // Make h2 end the connection: it answers a CONTINUATION frame that follows no HEADERS frame with GOAWAY.
             Head { length: 0, kind: CONTINUATION, flags: END_HEADERS, stream: 1 }.put(output);
         }
     }

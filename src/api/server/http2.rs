@@ -1,12 +1,12 @@
-//! The settings of an HTTP/2 connection, and the reader in front of it.
+//! Configures an HTTP/2 connection, and provides the reader through which the `h2` crate gets the client's bytes.
 //!
-//! h2's default guards against floods end the connections of ordinary clients, and hyper cannot change them once a
-//! connection has authenticated. So they are wide for every connection, and the reader limits the rate of a connection
-//! that has not authenticated yet.
+//! h2's default limits against floods would close the connections of ordinary clients, and hyper cannot raise those limits after
+//! a connection has authenticated. So the limits are high for every connection. Instead, the reader throttles a connection until
+//! it has authenticated.
 //!
 //! # Invariants
 //! * Request bytes that no handler has read take at most [`MemorySizes::stream_window_bytes`] for each stream, and
-//!   `CONNECTION_WINDOW_BYTES` for each connection.
+//! `CONNECTION_WINDOW_BYTES` for each connection.
 //! * An unauthenticated connection is read at about `UNAUTHENTICATED_BURST_BYTES` each `UNAUTHENTICATED_PAUSE_MS`.
 
 use std::io;
@@ -32,32 +32,38 @@ use crate::HTTP_HEADER_MAX_BYTES;
 /// Silence after which the node pings a client.
 const PING_INTERVAL_MS: u64 = 30_000;
 
-/// Time for the answer to a ping. The client may be short of CPU, with megabytes of replies to read before the ping, or may pause
-/// in a backup.
+/// Time in which a client must answer a ping. It is long, because the client may be short of CPU and have megabytes of replies
+/// to read before it sees the ping. A client may also pause while it downloads a backup.
 const PING_TIMEOUT_MS: u64 = aspen_model::limits::BACKUP_PIECE_TIMEOUT_MS;
 
-/// A connection may have one stream for each this many bytes of the account for open calls. A call is charged more, so
-/// the account refuses it with an error before the client reaches the stream limit, at which it would wait silently.
+/// Determines a connection's stream limit, which is the node's memory for open calls divided by this number. Each call reserves
+/// more memory than this, so the memory runs out first, and the call is refused with an error. At the stream limit, the client
+/// would instead wait without any error.
 const BYTES_PER_STREAM: usize = 4 * 1024;
 
-/// Frames that h2 gets before the connection's task yields. h2 would read thousands before any of them is charged.
+/// How many frames are passed to h2 before the connection's task yields. Without this limit, h2 would read thousands of frames
+/// before memory is reserved for any of their calls.
 const FRAMES_PER_TURN_COUNT: usize = 64;
 
-/// Streams that the node resets, in the life of a connection, because of frames that it cannot use. The body of a call
-/// that was refused early is such a frame, so ordinary clients cause some.
+/// The most streams that the node may reset during the life of a connection because it cannot use their frames. The limit is
+/// high because ordinary clients cause such resets too, for example by sending the body of a call that was already refused.
 const LOCAL_RESETS_MAX_COUNT: usize = 1_000_000;
 
-/// The largest flow-control window of a connection, which limits the unread bytes of all its streams. HTTP/2 allows no more. A small node
-/// lowers it to its memory for open calls; bodies that wait for memory then still cannot fill it and block the others. h2 ends a connection
-/// whose unread small frames, at 256 bytes each, take half of this window.
+/// The largest flow-control window of a connection, which limits the unread bytes of all its streams. It is the maximum that
+/// HTTP/2 allows.
+///
+/// A small node lowers the window to the size of its memory for open calls. Even then, request bodies that wait for memory
+/// cannot fill the window and block other bodies. h2 counts each unread small frame as 256 bytes, and closes the connection if
+/// those frames take half of the window.
 const CONNECTION_WINDOW_BYTES: usize = i32::MAX as usize;
 
 /// Bytes that are read from an unauthenticated connection before a pause. The first request that is authorized ends the
 /// pause and the limit.
 pub(super) const UNAUTHENTICATED_BURST_BYTES: usize = 64 * 1024;
 
-/// The pause after each such burst. The body of an unauthenticated request stays unread for a second at most, so such a
-/// connection holds less than a megabyte of bodies.
+/// The pause after each `UNAUTHENTICATED_BURST_BYTES` that are read from an unauthenticated connection. The body of an
+/// unauthenticated request stays unread for a second at most, so at this rate the connection holds less than a megabyte of
+/// bodies.
 pub(super) const UNAUTHENTICATED_PAUSE_MS: u64 = 100;
 
 /// Returns the builder of a connection, which must read through a [`Reader`].
@@ -130,7 +136,8 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         Poll::Ready(Ok(()))
     }
 
-    /// Reads until there is output, or the input ends. h2's buffer may have only a few bytes left for a whole header block.
+    /// Reads and filters input into `self.output` until there is some output, or the input ends. The output needs this buffer of
+    /// its own, because the filter emits a whole header block at once, and h2's buffer may have room for only a few bytes.
     fn poll_output(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut space = [MaybeUninit::uninit(); FRAME_MAX_BYTES as usize];
         while self.output.is_empty() {

@@ -1,11 +1,11 @@
 //! Lets an authenticated HTTP/1.1 connection idle between requests, as etcd does.
 //!
-//! hyper has one timeout for the idle time and the next request's head together. It takes that timeout from a timer, and
-//! the timer here does not start while an authenticated connection is idle.
+//! hyper has a single timeout that covers both the idle time and the arrival of the next request's headers. This module gives
+//! hyper a timer for that timeout which does not start while an authenticated connection is idle.
 //!
 //! # Invariants
-//! * An unauthenticated connection gets the timeout for idling and head together.
-//! * An authenticated one gets it from the first byte that arrives after the last response.
+//! * On an unauthenticated connection, the timeout covers the idle time and the headers together.
+//! * On an authenticated connection, the timeout starts with the first byte that arrives after the last response.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -73,7 +73,8 @@ impl Future for HeadTimeout {
         let Self { state, timeout, running } = self.get_mut();
         let is_idle = running.is_none() && !state.is_receiving.load(Ordering::Relaxed);
         if is_idle && state.authenticated.is_cancelled() {
-            // hyper polls this after each read that leaves the head incomplete, so the socket provides the wakeup.
+            // No waker is needed here. The socket wakes the task when bytes arrive, and hyper polls this timer again after each
+            // read that leaves the headers incomplete.
             return Poll::Pending;
         }
         running.get_or_insert_with(|| Box::pin(tokio::time::sleep(*timeout))).as_mut().poll(context)

@@ -1,15 +1,17 @@
-//! Counts what a connection receives, so that a body which waits for its turn can be told from one that has stalled.
+//! Counts the bytes that an HTTP/2 connection receives. Clients send their request bodies in turns, so the count distinguishes a
+//! body that waits for its turn from a body that has stalled.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use tokio::time::Instant;
 
-/// What has arrived on one HTTP/2 connection. The count of received bytes also orders the starts of its bodies.
+/// Tracks how many bytes and which request bodies have arrived on one HTTP/2 connection. The byte count also serves as a clock:
+/// a body that began at a higher count began later.
 #[derive(Debug, Default)]
 pub(crate) struct Inflow {
     bytes: AtomicU64,
-    /// The value that `bytes` had at the start of the newest body that has arrived completely.
+    /// The value that `bytes` had when the newest of the completely received request bodies began.
     last_complete_start: AtomicU64,
     paused_until: Mutex<Option<Instant>>,
 }
@@ -42,7 +44,7 @@ impl Inflow {
         self.last_complete_start.fetch_max(start, Ordering::Relaxed);
     }
 
-    /// Whether a body that began after `start` has arrived completely.
+    /// Whether a request body has arrived completely that began after the connection had received `start` bytes.
     pub(crate) fn has_completed_body_after(&self, start: u64) -> bool {
         self.last_complete_start.load(Ordering::Relaxed) > start
     }

@@ -1,7 +1,8 @@
-//! The addresses from which clients have authenticated, and their spare connections, which may idle without authenticating.
+//! Remembers the addresses from which clients have authenticated. These known addresses may keep spare connections, which idle
+//! without authenticating.
 //!
-//! etcd's Go client connects to every endpoint, and may never send a request on some of those connections. Thousands of
-//! such clients can share the address of a NAT.
+//! Spare connections are needed because etcd's Go client connects to every endpoint, and may never send a request on some of
+//! those connections. Thousands of such clients can share the address of a NAT.
 //!
 //! # Invariants
 //! A known address only gets more connections and earlier logins. It never authorizes a request.
@@ -33,7 +34,7 @@ pub(crate) struct Origin {
 }
 
 impl KnownSources {
-    /// One address may have half of the spare connections.
+    /// Creates an empty table that allows `spares_max_count` idle, unauthenticated connections. One address may have half of them.
     pub(super) fn new(spares_max_count: usize) -> Self {
         let spares = ConnectionLimit::new(spares_max_count, spares_max_count / 2);
         Self { authenticated_at: Mutex::default(), spares }

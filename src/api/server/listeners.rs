@@ -25,7 +25,8 @@ pub(super) enum Accepted {
 }
 
 impl ClientListener {
-    /// The endless stream of its connections, each with the address whose limits it counts against.
+    /// Accepts connections endlessly. Each comes with the address whose connection limits apply to it: the client's address, or
+    /// the loopback address for a Unix socket.
     pub(super) fn incoming(self) -> BoxStream<'static, io::Result<(Accepted, SocketAddr)>> {
         let this_machine = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         stream::unfold(self, move |mut listener| async move {

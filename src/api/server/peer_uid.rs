@@ -1,12 +1,12 @@
-//! Which user of this machine is at the other end of a connection.
+//! Finds out which Unix user of this machine is at the other end of a connection.
 //!
-//! The kernel's table of TCP sockets lists the owner of each socket. If a node requires no token, the owner decides who
-//! may administer it (ADR 0028), so one user must never be mistaken for another:
+//! The kernel's table of TCP sockets lists the owner of each socket. If a node requires no token, the owner of the client's
+//! socket decides whether the client may administer the node (ADR 0028). So one user must never be mistaken for another:
 //!
-//! * The table shows a socket that its process has closed as root's, without an inode. Such rows do not count.
-//! * An address and port can be taken by another process once a connection is gone. So the table must also show this
-//!   end, which is known by its inode, as connected.
-//! * Both must be seen twice in a row, because the table changes while it is read.
+//! * If a process has closed its socket, the table shows root as the owner, and no inode. Such rows are ignored.
+//! * Another process can take an address and port once a connection is gone. So the table must also show the node's own socket,
+//! which is identified by its inode, as still connected.
+//! * Both sockets must appear in two consecutive reads, because the table changes while it is read.
 //!
 //! # Invariants
 //! The table is read at most `HTTP_CALLER_LOOKUPS_MAX_COUNT` times for one connection.
@@ -65,7 +65,7 @@ impl SocketOwner {
         Ok(Self { user: Arc::default(), ends: Some(ends) })
     }
 
-    /// The kernel has recorded the user who connected to a Unix socket.
+    /// Gets the user at the other end of a Unix socket. The kernel recorded that user when the client connected, so no table is read.
     pub(crate) fn of_unix(stream: &UnixStream) -> io::Result<Self> {
         Ok(Self { user: Arc::new(stream.peer_cred()?.uid().into()), ends: None })
     }
@@ -85,7 +85,7 @@ impl SocketOwner {
             if !ends.other.0.is_loopback() && ends.other.0 != ends.own.0 {
                 return Err(io::Error::other("the connection comes from another machine"));
             }
-            // The table may have thousands of rows.
+            // Read the socket table on a blocking thread, because it may have thousands of rows.
             tokio::task::spawn_blocking(move || ends.find_user()).await?
         };
         self.user.get_or_try_init(|| look_up).await.copied()
@@ -105,7 +105,7 @@ impl Ends {
             for table in TABLES {
                 match fs::read_to_string(table) {
                     Ok(text) => sockets.extend(text.lines().filter_map(Socket::parse)),
-                    // A system without IPv6 has one table.
+                    // A system without IPv6 lacks the table `tcp6`.
                     Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                     Err(error) => return Err(error),
                 }

@@ -1,8 +1,8 @@
-//! TLS on the client port, with files that are read again when they change.
+//! Serves TLS on the client port, and reloads the certificate, key and CA files when they change.
 //!
 //! # Invariants
-//! Files that cannot be used never replace those in force, and an invalid chain never replaces a valid one. An expired
-//! certificate does not stop the node from starting, because the cluster may need its vote.
+//! Files that cannot be read or parsed never replace the files in use, and an invalid certificate chain never replaces a valid
+//! one. An expired certificate does not stop the node from starting, because the cluster may need the node's vote.
 
 pub(crate) mod expiry;
 mod summary;
@@ -28,7 +28,7 @@ use self::expiry::{CLIENT_CHECK_INTERVAL_MS, CertificateRole, ExpiringClients, E
 use self::summary::{Summary, quotable};
 use crate::HTTP_HEADER_MAX_BYTES;
 
-/// Pause between two reads of the files. Reading them also works where a link or a mount is replaced.
+/// Pause between two checks of the TLS files for changes. Each check reads the files, which also detects a replaced symlink or mount.
 const FILES_CHECK_INTERVAL_MS: u64 = 1_000;
 
 /// The first byte of every TLS handshake.
@@ -85,7 +85,7 @@ pub enum TlsProblem {
 /// The verified certificate of a client.
 #[derive(Debug)]
 pub(crate) struct ClientCertificate {
-    /// The last common name, which is the user's name while authentication is on.
+    /// The last common name (CN) in the certificate's subject. While authentication is enabled, it is the name of the client's user.
     pub(crate) name: String,
     chain: Vec<CertificateDer<'static>>,
 }
@@ -109,26 +109,29 @@ impl Tls {
         in_force.expiries.iter().filter(|expiry| expiry.is_due()).cloned().chain(clients).collect()
     }
 
-    /// Puts changed files in force now. It blocks.
+    /// Reads the TLS files now, and starts using them if they have changed. It blocks.
     ///
     /// # Errors
-    /// If the new chain is outside its dates, so that the previous files stay in force, the CAs of clients included.
+    /// If a certificate of the new chain has expired or is not valid yet, so that the previous files stay in use, including the
+    /// CAs of clients.
     pub fn reload(&self) -> Result<(), TlsProblem> {
         match self.refresh() {
             Err(problem @ TlsProblem::Kept(_)) => Err(problem),
-            // Neither fails a reload: the new settings may name other files, and an expired certificate would not fail a start.
+            // These two problems do not fail a reload. Unusable files may be replaced by other files that the new settings name.
+            // An expired certificate that is in use would not prevent the node from starting either.
             Ok(()) | Err(TlsProblem::Unusable(_) | TlsProblem::InForce(_)) => Ok(()),
         }
     }
 
-    /// Puts changed files in force, and logs each problem once. It never ends.
+    /// Polls the TLS files forever, and starts using them when they change. Logs each problem with the files once.
     pub(crate) async fn follow_files(&self) {
         let mut seen = None;
         let mut logged = None;
         loop {
             let tls = self.clone();
             let problem = tokio::task::spawn_blocking(move || tls.refresh().err()).await.unwrap_or_default();
-            // A certificate and its key are replaced one after the other, so a problem counts once it was seen twice.
+            // Log a problem only if two checks in a row have found it. A certificate and its key are replaced one after the
+            // other, so one check may see a pair that does not match.
             if problem == seen && problem != logged {
                 problem.iter().for_each(|problem| tracing::error!("{problem}"));
                 logged.clone_from(&problem);
@@ -162,8 +165,9 @@ impl Tls {
             let Summary { subject, validity: Validity { not_before, not_after }, .. } = &new.chain[position];
             format!("the certificate '{subject}' in {path} has expired or is not valid yet: it is valid from {not_before} to {not_after}")
         });
-        // An invalid chain may replace one that is invalid at the same or an earlier position. Both may end in an expired CA that clients
-        // do not need, and that must not prevent a renewal.
+        // If the chain in use is invalid too, an invalid new chain may replace it, unless the new chain's first invalid
+        // certificate is closer to the leaf. Both chains may end in an expired CA that clients do not need, and that CA must not
+        // prevent a renewal.
         let is_worse = in_force.borrow().first_invalid().is_none_or(|old| first_invalid < Some(old));
         if let Some(invalid) = invalid.as_ref().filter(|_| is_worse) {
             return Err(TlsProblem::Kept(invalid.clone()));
@@ -222,7 +226,8 @@ impl Tls {
         ClientCertificate { name, chain }: &ClientCertificate,
     ) -> Result<(), rustls::Error> {
         verifier.verify_client_cert(&chain[0], &chain[1..], UnixTime::now())?;
-        // The chain was accepted, so it does not depend on any certificate that is outside its dates.
+        // Ignore certificates that have expired or are not valid yet. The verifier has accepted the chain, so the client does
+        // not depend on them.
         let valid = chain
             .iter()
             .filter_map(|shown| Summary::of(shown).ok())
@@ -251,7 +256,8 @@ async fn refuse_plain(stream: &mut TcpStream) -> io::Result<()> {
     linger(stream).await
 }
 
-/// Lets a client read its refusal. A connection that is closed with unread bytes is reset.
+/// Closes the sending side, and discards what the client still sends, so that the client can read the error that it was sent.
+/// Closing a socket with unread input would reset the connection.
 async fn linger(stream: &mut TcpStream) -> io::Result<()> {
     stream.shutdown().await?;
     tokio::io::copy(&mut stream.take(HTTP_HEADER_MAX_BYTES as u64), &mut tokio::io::sink()).await.map(drop)

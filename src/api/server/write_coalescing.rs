@@ -1,9 +1,9 @@
-//! Gathers what an HTTP/2 connection writes: responses that are ready at the same time leave in one write.
+//! Combines the writes of an HTTP/2 connection, so that responses which are ready at the same time are sent in one write.
 //!
-//! A connection is woken by the first of its streams that has something to send. It would write at once, and again for
-//! each of the others: a thousand times for an event that a thousand watches share.
+//! A connection's task is woken by the first of its streams that has something to send. Without this module, the task would
+//! write at once, and again for each other stream: a thousand times for an event that a thousand watches share.
 //!
-//! It would also write and flush each data frame of 256 bytes or more by itself. So short writes are joined into larger ones.
+//! The task would also write and flush each data frame of 256 bytes or more separately. So short writes are joined into larger ones.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -32,7 +32,7 @@ pub(crate) struct CoalescingStream<T> {
     last_joined_bytes: usize,
     /// Whether the last write was buffered in `joined` and no flush has followed. The next flush may then wait for another frame.
     expects_frame: bool,
-    /// Whether the last frame in `joined` is not a full one.
+    /// Whether the last frame in `joined` is shorter than `FRAME_BYTES`.
     ends_short: bool,
     /// Whether a short frame has waited for one poll, so that the next flush must write it.
     is_due: bool,

@@ -1,6 +1,8 @@
-//! The counts of one measurement on one node.
+//! Accumulates the load that one measurement sees on one node.
 //!
-//! A request takes one lookup, in a table by connection and group of keys. A full table is emptied into the ranking.
+//! Counting a request takes one lookup in a hash table, which has a row for each connection and group of keys (keys that share
+//! their next path segment). When the table is full, its rows are moved into the ranking of the heaviest clients, prefixes and
+//! connections.
 
 use std::collections::HashMap;
 
@@ -28,7 +30,7 @@ impl Measurement {
 
     pub(super) fn count(&mut self, origin: &Origin, key: Option<&[u8]>, load: LoadForm) {
         let prefix = &self.ranking.prefix;
-        // A range of all keys begins with a zero byte.
+        // In etcd's API, a range of all keys starts at the key `\0`. Count it under the empty key.
         let key = key.map(|key| if key == b"\0" { &key[..0] } else { key });
         if !key.unwrap_or_default().starts_with(&prefix.bytes) {
             return;

@@ -1,7 +1,8 @@
-//! Keeps the heaviest clients, prefixes and connections.
+//! Keeps the clients, key prefixes and connections that cause the most load.
 //!
 //! # Invariants
-//! The total is exact. A row never counts too much, and counts too little only if it was not among the heaviest at some time.
+//! The total load is exact. A row never overstates its load. It understates its load only if the row was dropped at some time,
+//! because it was not among the heaviest then.
 
 use std::cmp::{Ordering, Reverse};
 
@@ -11,7 +12,8 @@ use aspen_model::json::{KeyName, LoadForm, TopReplyForm, TopRowForm};
 /// The most rows in each of the lists of clients, prefixes and connections. All three must fit in one message between members.
 const ROWS_MAX_COUNT: usize = 200;
 
-/// What a request, an error or a watch weighs beside the bytes, so that many small requests rank high too.
+/// The load that each request, error or watch adds to a row's rank, expressed in bytes. It lets a client with many small
+/// requests rank high too.
 const REQUEST_WEIGHT_BYTES: u128 = 1_024;
 
 #[derive(Debug)]
@@ -25,7 +27,8 @@ impl Ranking {
         Self { prefix, reply: TopReplyForm::default() }
     }
 
-    /// Adds rows that each have one connection and one group of keys.
+    /// Adds rows to the total, and to the lists of clients, prefixes and connections. Each row is the load of one connection on
+    /// one group of keys.
     pub(super) fn add_connections(&mut self, rows: impl Iterator<Item = TopRowForm>) {
         for row in rows {
             let mut client = row.clone();

@@ -38,7 +38,8 @@ pub(crate) struct Trace {
 #[derive(Debug)]
 pub(super) struct Facts {
     pub(super) origin: Origin,
-    /// The key, or the prefix that the watches of a stream share. It is a copy, because a slice would keep the value too.
+    /// The request's key or, for a stream of watches, the prefix that their keys share. It is a copy, because a slice of the
+    /// request's buffer would keep the value in memory too.
     key: Option<KeyName>,
     /// The key of the last check of permissions that has failed.
     denied_key: Option<KeyName>,
@@ -48,7 +49,7 @@ pub(super) struct Facts {
     is_stream: bool,
 }
 
-/// A request without a response yet. It is counted and logged when it is dropped, so also if its client gives up.
+/// A request that has no response yet. Dropping it counts and logs the request, so that also happens if the client gives up.
 pub(crate) struct Pending<'a> {
     trace: &'a Arc<Trace>,
     route: Option<&'a str>,
@@ -132,7 +133,8 @@ impl Trace {
         self.facts().denied_key = Some(KeyName::of(key));
     }
 
-    /// Notes whether a refusal is a denial. etcd reports some denials as invalid arguments, so the status does not show it.
+    /// Records whether the request failed for lack of permission. The response's status does not show that, because etcd reports
+    /// some denials as invalid arguments.
     pub(crate) fn note_refusal(&self, refusal: &Refusal) {
         self.facts().is_denied = is_denial(refusal);
     }
@@ -253,7 +255,7 @@ impl Renewal<'_> {
     pub(crate) fn end(mut self, renewed: &Result<u64, Refusal>) {
         self.outcome = Some(match renewed {
             Ok(0) => Err("the lease does not exist".to_owned()),
-            // The stream counts and logs a denial.
+            // A denial is not recorded as a failure here, because the stream itself counts and logs it.
             Err(refusal) if !is_denial(refusal) => Err(refusal.to_string()),
             _ => Ok(()),
         });

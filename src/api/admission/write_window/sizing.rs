@@ -15,10 +15,12 @@ pub(super) const WRITE_WINDOW_MIN_BYTES: usize = 512 * 1024;
 /// The largest window, which fills 1 Gbit/s at a latency of a quarter of a second.
 const WRITE_WINDOW_MAX_BYTES: usize = 32 * 1024 * 1024;
 
-/// Small writes may take at least this much longer than the base latency. With less, batches on a LAN would be too small to share a sync.
+/// The lower limit of the queueing delay that is allowed for small writes, on top of the base latency. With less, a LAN would
+/// have too few writes in each batch to share the cost of an fsync.
 const SMALL_DELAY_MIN: Duration = Duration::from_millis(20);
 
-/// The same allowance for large writes. Each takes milliseconds of CPU time, so 20 ms would leave only about three of them for a batch.
+/// The lower limit of the queueing delay that is allowed for large writes. Each takes milliseconds of CPU time, so with the 20
+/// ms of small writes a batch would have only about three of them.
 const LARGE_DELAY_MIN: Duration = Duration::from_millis(60);
 
 /// The upper limit of the allowed queueing delay. On a slow link, latency is mostly transfer time, which more writes cannot overlap.
@@ -57,8 +59,9 @@ impl Sizing {
         }
     }
 
-    /// Resizes the window after a write: the write's share of it is scaled by the target latency divided by the measured one. The factor is
-    /// between 0.5 and 2, so a full window of writes at most halves or doubles it.
+    /// Resizes the window after a write has ended. The bytes that this write took in the window are multiplied by the target
+    /// latency divided by the measured latency. That factor is kept between 0.5 and 2, so a full window of writes at most halves
+    /// or doubles the window.
     pub(super) fn note(&mut self, Sample { bytes, in_flight_bytes, began, took }: Sample) {
         let had_no_queue = in_flight_bytes <= bytes.max(WRITE_WINDOW_MIN_BYTES);
         if had_no_queue || took < self.base_latency {
@@ -70,7 +73,8 @@ impl Sizing {
         if in_flight_bytes * 2 >= self.window_bytes {
             self.used_at = began + took;
         } else if took <= target {
-            // A mostly empty window says nothing about a larger one.
+            // The write was fast, but the window was less than half full. That does not show that a larger window would be fast
+            // too, so do not grow it.
             return;
         }
         let scaled = bytes as u128 * target.as_micros() / took.as_micros().max(1);

@@ -8,10 +8,11 @@ use super::members::Others;
 use super::plan::{Objection, Plan};
 use super::salt::digest;
 
-/// Names that one finding lists. The others are counted.
+/// Maximum number of names that one finding lists. For the rest, it gives only their number.
 const NAMES_MAX_COUNT: usize = 5;
 
-/// A digest and a label for each declared user and role, and for `auth_enabled`. Digests cover no password, and must stay stable.
+/// Returns a digest and a label for each declared user and role, and for the setting `auth_enabled`. No digest depends on a
+/// password, and the digests must stay stable.
 pub(super) fn entries(declared: &Declared) -> Vec<(u32, String)> {
     let entry = |content: Value, label: String| (digest(content.to_string().as_bytes()), label);
     let users = declared.users.iter().map(|(name, user)| {
@@ -25,7 +26,8 @@ pub(super) fn entries(declared: &Declared) -> Vec<(u32, String)> {
     auth.into_iter().chain(users).chain(roles).collect()
 }
 
-/// The digest by which a report shows that a user is declared, with whatever roles. It must stay stable.
+/// The digest that marks a user as declared in a member's report. It depends only on the user's name, not on its roles, and must
+/// stay stable.
 pub(super) fn user_entry(name: &str) -> u32 {
     digest(json!(["user", name]).to_string().as_bytes())
 }

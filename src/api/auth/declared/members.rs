@@ -18,7 +18,7 @@ const FILE_NAME: &str = "declared-users.json";
 pub(super) struct Other {
     /// Whether it has answered the last poll.
     pub(super) answers: bool,
-    /// Its last report, or `None` if it declares nothing. The report of a member that has never answered is empty.
+    /// The member's last report, or `None` if it declares no users or roles. A member that has never answered gets an empty report.
     pub(super) report: Option<UsersReport>,
 }
 
@@ -52,7 +52,8 @@ impl Members {
         self.replace(others).await
     }
 
-    /// Drops all reports. A node that declares nothing does not poll, so they would become outdated.
+    /// Drops all reports. Called when this node declares no users or roles: it then stops polling the other members, so their
+    /// reports would become outdated.
     pub(super) async fn forget(&mut self) {
         self.replace(Others::new()).await;
     }
@@ -75,7 +76,7 @@ fn updated(before: Option<&Other>, answer: Option<Option<UsersReport>>) -> Other
     let last = before.map(|before| before.report.clone());
     let report = match answer {
         None => last.unwrap_or_else(|| Some(UsersReport::default())),
-        // The member has just started. Its earlier report counts until it has read the cluster's users.
+        // The member has just started, and has not read the cluster's users yet. Keep its earlier report until it has.
         Some(Some(UsersReport { auth_revision: None, .. })) => {
             Some(UsersReport { auth_revision: None, ..last.flatten().unwrap_or_default() })
         }

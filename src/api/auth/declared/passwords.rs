@@ -1,4 +1,5 @@
-//! What this node has computed about its declared passwords. Each is verified once against each stored hash.
+//! Caches the slow computations on this node's declared passwords: new hashes, and whether each password matches its stored
+//! hash. A password is verified only once against each stored hash.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,7 +42,8 @@ impl Known {
 }
 
 impl Passwords {
-    /// Forgets the results that a new password or a new stored hash has outdated.
+    /// Records the current declared passwords and stored hashes. If either has changed for a user, the cached results that
+    /// depend on it are dropped.
     pub(super) fn observe(&mut self, declared: &Declared, users: &BTreeMap<String, User>) {
         self.round += 1;
         let mut before = std::mem::take(&mut self.by_user);
@@ -60,7 +62,8 @@ impl Passwords {
         }
     }
 
-    /// Identifies, by digests of their salts, the stored hashes whose comparison with the declared password has the result `matches`.
+    /// Selects the stored hashes that match their declared password (`Some(true)`), that do not (`Some(false)`), or that are not
+    /// verified yet (`None`). Returns a digest of each one's salt, which identifies the hash in reports.
     pub(super) fn stamps(&self, matches: Option<bool>) -> BTreeSet<u32> {
         let with_result = self.by_user.values().filter(|known| known.matches == matches);
         with_result.filter_map(Known::stored_salt).map(Salt::stamp).collect()
@@ -83,7 +86,8 @@ impl Passwords {
         Ok(())
     }
 
-    /// Verifies some passwords. The latest changes come first, so that they do not wait for the backlog after a start.
+    /// Verifies some declared passwords against their stored hashes. Those that changed most recently come first, so that they
+    /// do not wait behind all the passwords that a node must verify after it starts.
     pub(super) async fn verify_some(&mut self, version: ClusterVersion) -> Result<(), Status> {
         let mut due: Vec<_> = self.by_user.values_mut().filter(|known| known.matches.is_none()).collect();
         due.sort_by_key(|known| Reverse(known.changed_in));

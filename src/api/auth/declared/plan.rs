@@ -1,8 +1,10 @@
-//! Decides what this node changes. It is a pure function of the settings, the state and the members' reports.
+//! Plans the changes that make the cluster's users and roles match this node's settings. The plan is a pure function of the
+//! settings, the stored users and roles, and the other members' reports.
 //!
 //! # Invariants
-//! - Users, roles and permissions are only added, so different declarations end in their union.
-//! - A password is replaced only if no other member is known to declare it, and the member that has set it is known not to.
+//! - Users, roles and permissions are only added. If members declare different ones, the cluster ends up with their union.
+//! - A stored password is replaced only if no other member is known to declare it. In addition, the member that set the password
+//!   must be known not to declare it any more.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +25,7 @@ use super::salt::Salt;
 #[cfg(test)]
 mod tests;
 
-/// The cluster's users and roles, as far as the settings name them.
+/// The stored state of those users and roles that this node's settings name.
 #[derive(Default)]
 pub(super) struct Stored {
     pub(super) revision: u64,
@@ -40,7 +42,7 @@ pub(super) struct Plan {
     pub(super) enables_auth: bool,
     /// The users whose passwords need a hash first.
     pub(super) to_hash: Vec<String>,
-    /// The users whose passwords cannot be replaced yet, by the member that objects and its reason.
+    /// The users whose stored passwords cannot be replaced yet, grouped by the member that prevents it and by the reason.
     pub(super) waiting: BTreeMap<(NodeId, Objection), Vec<String>>,
     /// The roles of declared users that are neither declared nor stored.
     pub(super) missing_roles: BTreeSet<String>,
@@ -116,7 +118,8 @@ impl Plan {
                 (false, _) => Type::Write,
             };
             let granted = existing.and_then(|role| role.key_permission.iter().find(|it| it.range() == range));
-            // A grant replaces the one for the same range, so it must include that one.
+            // A new grant replaces the role's existing grant for the same range, so it must include the access that the role
+            // already has.
             let access = match granted.map(Permission::perm_type) {
                 None => wanted,
                 Some(granted) if granted == wanted || granted == Type::Readwrite => continue,

@@ -1,7 +1,7 @@
-//! Turns JSON into protobuf while it is parsed, because a tree of JSON values takes a hundred times the length of its text.
+//! Converts JSON to protobuf while parsing it, because a tree of JSON values would take a hundred times the memory of its text.
 //!
-//! It takes every value that etcd 3.4 takes, and ignores unknown fields. It refuses an unknown value of an enum, whose default
-//! could turn a comparison round or narrow a permission.
+//! The parser accepts every value that etcd 3.4 accepts, and ignores unknown fields. It refuses an unknown enum value, because
+//! using the enum's default instead could reverse a comparison or narrow a permission.
 
 use std::cell::Cell;
 use std::fmt;
@@ -32,7 +32,7 @@ static BASE64: LazyLock<Encoding> = LazyLock::new(|| {
     lenient.encoding().expect("no character has two meanings")
 });
 
-/// The messages of a body in one buffer, each after its length.
+/// The protobuf messages that were converted from one JSON body. They share one buffer, in which each is prefixed by its length.
 pub(crate) struct Transcoded(Bytes);
 
 impl Iterator for Transcoded {
@@ -47,7 +47,8 @@ impl Iterator for Transcoded {
     }
 }
 
-/// Reads consecutive messages, as the body of a stream has them. A blank body or `null` is one empty message.
+/// Converts JSON to protobuf messages of the type `name`. The body of a stream may have several messages in a row. A blank body
+/// or `null` yields one empty message.
 pub(crate) fn decode(name: &str, json: &[u8]) -> Result<Transcoded, Refusal> {
     let json =
         text::to_utf8(json).map_err(|error| Status::invalid_argument(format!("invalid JSON: {error}")))?;
@@ -156,7 +157,8 @@ impl<'de> Visitor<'de> for Field<'_> {
     }
 }
 
-/// Encodes a single value with its field's key. Requests have no maps, and no numbers but integers of variable length.
+/// Encodes a single JSON value as a protobuf field, including the field's key. Maps and numbers other than varints are not
+/// supported, because no request has them.
 struct Element<'a> {
     field: &'a FieldDescriptor,
     elements: &'a Cell<usize>,
@@ -226,7 +228,7 @@ impl<'de> Visitor<'de> for Element<'_> {
                 return Ok(());
             }
             Kind::Enum(values) => values.get_value_by_name(text).map(|value| value.number().into()),
-            // etcd reads the content of the string as JSON.
+            // etcd parses the content of the string as JSON, so the string `"null"` counts as null.
             _ if text.trim_ascii() == "null" => return Ok(()),
             _ => text.trim_ascii().parse().ok(),
         };

@@ -28,7 +28,8 @@ impl From<WatchResponse> for Outgoing {
     }
 }
 
-/// Splits events into fragments. The last one has the flag `fragment` of `head`.
+/// Splits events into several responses, each a copy of `head` with some of the events. All but the last have `fragment` set.
+/// The last one keeps the value of `head.fragment`.
 pub(super) fn fragments(head: &WatchResponse, events: Vec<Event>) -> Vec<WatchResponse> {
     let mut fragments = Vec::new();
     let mut batch = Vec::new();
@@ -61,7 +62,8 @@ pub(super) async fn unfragmented(head: WatchResponse, chunks: Chunks) -> Result<
         match chunks.next().await {
             Ok(events) => Ok(events.map(|events| (events, chunks))),
             Err(ChunkError::State(error)) => Err(Refusal::from(error)),
-            // The response has begun. The client resumes the watch, and learns then that it is compacted.
+            // The revision was compacted after its response had begun, so end the stream. The client resumes the watch, and then
+            // learns of the compaction.
             Err(compacted) => Err(Status::unavailable(compacted.to_string()).into()),
         }
     });

@@ -1,7 +1,8 @@
-//! The certificates that are about to expire, for `aspen doctor` and the metrics.
+//! Tracks the certificates that are about to expire, for `aspen doctor` and the metrics.
 //!
 //! # Invariants
-//! However many names the clients have, those that are remembered and those that become labels are limited.
+//! The number of client names that are remembered, and the number that become labels of a metric, are both limited, however many
+//! clients connect.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -22,7 +23,8 @@ const CLIENT_GONE_AFTER_MS: u64 = 2 * CLIENT_CHECK_INTERVAL_MS;
 /// The most clients with expiring certificates that are remembered. Others are reported only once some of these renew or disconnect.
 const EXPIRING_CLIENTS_MAX_COUNT: usize = 1_000;
 
-/// Names of clients that get a series of their own. The registry never forgets a series.
+/// The most client names that get their own series in the expiry metric. The limit is needed because the metrics registry never
+/// removes a series.
 const CLIENT_SERIES_MAX_COUNT: usize = 100;
 
 /// What the node uses a certificate for.
@@ -34,7 +36,7 @@ pub enum CertificateRole {
     NodeCa,
     /// A certificate in `client_ca`, against which clients are verified.
     ClientCa,
-    /// One that the client of this name has shown.
+    /// The certificate that a client has presented. The string is the client's name.
     Client(String),
 }
 
@@ -54,7 +56,7 @@ impl Expiry {
         Self { at: certificate.validity.not_after, role, subject: certificate.subject.clone() }
     }
 
-    /// Whether it has passed, or is near enough to be reported.
+    /// Whether the certificate has expired, or will expire soon enough to be reported.
     pub(super) fn is_due(&self) -> bool {
         self.at.timestamp() - ASN1Time::now().timestamp() < NOTICE_S
     }
@@ -70,7 +72,8 @@ pub(super) struct ExpiringClients {
 }
 
 impl ExpiringClients {
-    /// Notes a client that is connected now. A renewed certificate does not hide an older one of the same name.
+    /// Records the certificate of a client that is connected now, if it expires soon. If several certificates have the same
+    /// name, the earliest expiry is kept, so a renewed certificate does not hide an older one that is still in use.
     pub fn note(&mut self, name: &str, certificate: &Summary, now: Instant) {
         let expiry = Expiry::of(certificate, CertificateRole::Client(name.to_owned()));
         let is_kept = match self.seen.get(name) {

@@ -6,7 +6,8 @@ use x509_parser::error::X509Error;
 use x509_parser::x509::X509Name;
 use x509_parser::{nom, parse_x509_certificate};
 
-/// Characters of a name that a message or a label quotes. A client chooses the CAs that it sends, and so their names.
+/// The most characters of a certificate's name that appear in a message or a metric label. A client can send any CA
+/// certificates, so it controls their names.
 const QUOTED_MAX_CHARS: usize = 200;
 
 pub(super) struct Summary {
@@ -28,7 +29,7 @@ impl Summary {
     }
 }
 
-/// A name that cannot forge or flood a line of the log.
+/// Shortens a name and removes its control characters, so that it cannot forge or flood a line of the log.
 pub(super) fn quotable(name: &str) -> String {
     name.chars().filter(|c| !c.is_control()).take(QUOTED_MAX_CHARS).collect()
 }
@@ -38,7 +39,7 @@ fn user(subject: &X509Name<'_>) -> Option<String> {
     let name = subject.iter_common_name().last()?;
     match name.attr_value().tag() {
         Tag::BmpString => BmpString::try_from(name.attr_value()).ok().map(|text| text.string()),
-        // etcd reads it as Latin-1.
+        // etcd decodes this string type as Latin-1.
         Tag::TeletexString => Some(name.as_slice().iter().copied().map(char::from).collect()),
         _ => name.as_str().ok().map(str::to_owned),
     }
