@@ -1,4 +1,4 @@
-//! Cleans up after commands that were killed.
+//! Removes the incomplete files of backup commands that were killed.
 
 use crate::chain;
 use crate::destination::Destination;

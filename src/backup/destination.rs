@@ -61,7 +61,7 @@ impl Destination {
         }
     }
 
-    /// A backup in this directory.
+    /// Returns the destination of the file with this name in this directory.
     pub fn join(&self, name: &str) -> Self {
         match self {
             Self::File(path) => Self::File(path.join(name)),
@@ -69,7 +69,7 @@ impl Destination {
         }
     }
 
-    /// The directory and the name of a backup that [`Self::join`] gave.
+    /// Splits a destination into its directory and its file name. It is the inverse of [`Self::join`].
     pub fn split(&self) -> (Self, String) {
         let path = self.path();
         let name = path.file_name().expect("a name was joined").to_string_lossy().into_owned();
@@ -103,7 +103,7 @@ impl Destination {
         }
     }
 
-    /// Stores a file that is in memory, under a generated name.
+    /// Stores `content` at this destination. The name must be a generated one, because an existing file of that name may be replaced.
     pub async fn put(&self, content: Bytes) -> Result<(), Error> {
         if let Self::Object(object) = self {
             return Ok(object.put(content).await?);
@@ -113,14 +113,14 @@ impl Destination {
         output.keep().await
     }
 
-    /// Begins a backup, unless one has this name.
+    /// Begins to write a backup. Fails if a backup with this name exists.
     pub async fn create(&self) -> Result<Output, Error> {
         if self.exists().await? { Err(Error::FileExists { path: self.path() }) } else { self.output(false) }
     }
 
     /// Begins a backup under a name that is known to be new.
     pub fn create_unchecked(&self) -> Result<Output, Error> {
-        // A file from the same second is replaced.
+        // A local file with the same name, which can only be from the same second, is replaced.
         self.output(matches!(self, Self::File(_)))
     }
 

@@ -28,10 +28,10 @@ const ARMOR_MAGIC: &[u8] = b"-----BEGIN AGE ENCRYPTED FILE-----";
 const HEADER_END: &[u8] = b"\n--- ";
 const SECRET_PREFIX: &str = "AGE-SECRET-KEY-";
 
-/// The public keys that a backup is encrypted to. Without any, it is not encrypted.
+/// The public keys that a backup is encrypted to. If there are none, the backup is not encrypted.
 pub struct Recipients(Vec<PublicKey>);
 
-/// A recipient, and its text.
+/// A parsed age public key, and the text that it was parsed from.
 type PublicKey = (Box<dyn Recipient>, String);
 
 impl Recipients {
@@ -89,7 +89,7 @@ fn identity(key: &str) -> Result<Box<dyn Identity>, &'static str> {
     }
 }
 
-/// The keys in a file. There is at least one, so that an emptied file does not switch encryption off.
+/// Parses the keys in a file. Fails if there is none, so that a file that was emptied by mistake does not switch encryption off.
 fn keys_in<K>(path: &Path, parse: fn(&str) -> Result<K, &'static str>) -> Result<Vec<K>, String> {
     let text = text::read(path)?;
     let key = |(number, line)| parse(line).map_err(|reason| format!("line {number}: {reason}"));

@@ -40,7 +40,7 @@ const END: &str = "\n  ]\n}\n";
 pub struct Export {
     pub json: String,
     pub keys: u64,
-    /// Keys with a lease are left out, because an import would make them permanent.
+    /// The number of keys that were left out because they have a lease. An import would make such keys permanent.
     pub leased_keys: u64,
 }
 
@@ -108,12 +108,12 @@ pub async fn read(client: &KvClient, file: &[u8]) -> Result<(Bytes, Rows<'static
 struct Parsed {
     prefix: Bytes,
     rows: Rows<'static>,
-    /// The row that needs the largest write, and its line.
+    /// The line number and the content of the entry that needs the largest write.
     largest: Option<(usize, KeyValue)>,
 }
 
 fn parse(file: &[u8]) -> Result<Parsed, Error> {
-    // A line break inside a JSON string is escaped, so no value changes.
+    // Normalize the line endings. This changes no value, because a line break inside a JSON string is escaped.
     let json = text::decode(file).map_err(ExportError::Encoding)?.replace("\r\n", "\n").replace('\r', "\n");
     let export: JsonFile<'_> = serde_json::from_str(&json).map_err(|error| {
         other_dump(&json).unwrap_or_else(|| ExportError::Syntax(text::explain_json(json.as_bytes(), error)))
@@ -148,13 +148,15 @@ fn parse(file: &[u8]) -> Result<Parsed, Error> {
     Ok(Parsed { prefix, rows: Rows::of_spool(rows, Revision(0))?, largest })
 }
 
-/// Recognizes the dumps of other programs. They name no prefix, so `--replace` could only guess which keys to delete.
+/// Returns a specific error if the JSON is a dump from `etcdctl` or Consul. Such dumps are not imported: they name no prefix, so
+/// `--replace` could only guess which keys to delete.
 fn other_dump(json: &str) -> Option<ExportError> {
     type Fields<'t> = HashMap<&'t str, &'t RawValue>;
     if let Ok(fields) = serde_json::from_str::<Fields<'_>>(json)
         && fields.contains_key("header")
     {
-        // etcdctl leaves an empty value out, so a dump of only the keys would empty all values. Base64 has no quotes.
+        // Check that the dump has values. `etcdctl` omits empty values, so importing a dump of only the keys would empty all
+        // values. A text search suffices, because the base64 of keys and values contains no quotes.
         let has_values = fields.get("kvs").is_some_and(|kvs| kvs.get().contains(r#""value""#));
         return Some(if has_values && !fields.contains_key("more") {
             ExportError::OfEtcdctl

@@ -1,12 +1,13 @@
-//! `aspen backup --follow`: keeps a chain of backups up to date until it is interrupted.
+//! Implements `aspen backup --follow`, which keeps a backup chain (a full backup, followed by files of changes) up to date until
+//! it is interrupted.
 //!
-//! Its only state is the names of the files, because the machine that writes them need not be able to decrypt them.
+//! The command resumes from the names of the stored files alone, because the machine that writes the files need not be able to
+//! decrypt them.
 //!
 //! # Invariants
 //! - A chain is continued only while the cluster still has the history that the chain holds.
-//! - A chain is written until the next one is restorable, and only then are older ones deleted.
-//! - Any number of copies of the command can write to one directory. None waits for another, and none holds a
-//!   lock.
+//! - A chain is written until the next chain can be restored, and only then are older chains deleted.
+//! - Any number of instances of the command can write to one directory. None waits for another, and none holds a lock.
 
 mod base;
 mod clock;
@@ -41,16 +42,18 @@ use crate::destination::Output;
 use crate::error::Error;
 use crate::error::storage::StorageError;
 
-/// Pause after the first failure to start a chain. It doubles up to the longest.
+/// Pause after the first failed attempt to start a chain. It doubles with each further failure, up to one of the two maximums below.
 const BACKOFF_MIN_MS: u64 = 1_000;
 
-/// Longest pause while no chain is written.
+/// Longest pause between attempts to start a chain, while no other chain is being written.
 const BACKOFF_MAX_MS: u64 = 10_000;
 
-/// Longest pause while the previous chain is still written. Each attempt may read all of a node's state.
+/// Longest pause between attempts to start a new chain, while the previous chain is still being written. It is long, because
+/// each attempt takes a full backup, which may read all of a node's state.
 const RENEWAL_BACKOFF_MAX_MS: u64 = 600_000;
 
-/// A full backup is delayed at random by up to this share of `--full-every`, so that one of several copies takes it.
+/// A full backup is delayed at random by up to this fraction of `--full-every`. If several instances of the command write to one
+/// directory, one of them then takes the backup first, and the others join its chain.
 const JITTER_SHARE: f64 = 0.05;
 
 /// Follows the cluster until `stop` is ready, or an error arises that waiting does not resolve. Each signal
@@ -76,7 +79,8 @@ pub fn run<'r>(
     })
 }
 
-/// Writes one chain after another. The caller owns the chain and the upload, so that it can end both.
+/// Writes one chain after another, and returns only on a permanent error. The chain's writer and the unfinished full backup are
+/// kept in `current` and `upload`, so that the caller can close the chain and discard the backup after it cancels this future.
 async fn follow(
     job: &Job<'_>,
     current: &mut Option<Writer>,
@@ -112,7 +116,7 @@ async fn follow(
         *current = tokio::select! {
             halt = writer.run(job) => match halt {
                 Halt::Failed(error) if error.is_full() => {
-                    // The same chain is resumed once there is space.
+                    // The store is full. Forget that this chain has stopped, so that the same chain is resumed once there is space.
                     previous = None;
                     None
                 }
@@ -127,7 +131,8 @@ async fn follow(
                 None
             }
             next = Box::pin(renewal) => {
-                // The two chains must overlap in time, even if the cluster is idle.
+                // Bring the old chain up to the present before it is closed. It must overlap the new chain in time, even if the
+                // cluster is idle.
                 writer.close(job).await;
                 Some(next)
             }
@@ -139,8 +144,8 @@ fn age(clock: Clock, time_ms: u64) -> Duration {
     Duration::from_millis(clock.ms_at(Instant::now()).saturating_sub(time_ms))
 }
 
-/// Ends a broken chain, and moves the cluster's chain metric back to the last time that can still be
-/// restored.
+/// Prints that a chain has ended because it is broken. Also reports the last time that can still be restored to the cluster,
+/// whose metric for backup chains then goes back to that time.
 async fn report_break(job: &Job<'_>, id: ChainId, clock: Clock, (reason, last): scrub::Break) {
     job.announce_end(id, last.unwrap_or(id.base), &reason);
     job.note("the newest changes cannot be restored until another chain has started");
@@ -169,7 +174,8 @@ async fn first_chain(
     }
 }
 
-/// Finds the successor of a chain that is still written. No error ends the command, because that chain would end too.
+/// Starts or joins the chain that replaces `current`, which is still being written. It retries after every error, because
+/// exiting the command would end the current chain too.
 async fn renew(job: &Job<'_>, current: ChainId, upload: &mut Option<Output>) -> Writer {
     let mut pause_ms = BACKOFF_MIN_MS;
     loop {
@@ -186,7 +192,8 @@ async fn renew(job: &Job<'_>, current: ChainId, upload: &mut Option<Output>) -> 
     }
 }
 
-/// Continues the newest chain in the directory, which another copy may have started, or else starts one.
+/// Continues the newest chain in the directory, which another instance of the command may have started. If that chain is not
+/// suitable, starts a new one.
 async fn next_chain(
     job: &Job<'_>,
     previous: Option<ChainId>,
@@ -204,7 +211,8 @@ async fn next_chain(
         previous.is_none_or(|previous| id != previous && is_recent) && !job.broken.borrow().contains(&id)
     };
     let attempt = async {
-        // A chain without a seal must itself be replaced, so it cannot succeed the previous chain.
+        // After a previous chain, join only a chain that has its seal, the file that describes its full backup. A chain without
+        // a seal would have to be replaced at once.
         if let Some(chain) =
             own().next().filter(|it| is_wanted(it.id) && (previous.is_none() || it.seal().is_some()))
         {
@@ -236,14 +244,16 @@ fn continuable(chains: &[Chain], cluster_id: ClusterId, revision: Revision) -> i
     })
 }
 
-/// Continues a stored chain, and returns after the first round.
+/// Continues a chain that is already in the directory. Returns its writer once that has polled the cluster and stored the new
+/// changes once.
 async fn resume(job: &Job<'_>, chain: &Chain, clock: Clock, users: u64) -> Result<Writer, Halt> {
     let tail = Tail::resume(chain, job.settings.recipients.digest(), clock, users).map_err(Halt::Ended)?;
     if scrub::is_archived(job, chain.id).await {
         return Err(Halt::Ended(End::Archived));
     }
-    // Without a seal, the chain's files cannot be verified. After a provisional file, the cluster may no
-    // longer have the last changes. In both cases a new chain must follow.
+    // The chain must soon be replaced by a new one in two cases. If it has no seal (the file that describes its full backup),
+    // its files cannot be verified. If it ends with a provisional file, which was written while the cluster did not answer, the
+    // cluster may no longer have that file's changes.
     let is_to_be_replaced = chain.seal().is_none() || chain.end().revision > tail.end.revision;
     let mut writer = Writer::new(job, tail);
     (writer.has_base, writer.is_to_be_replaced) = (true, is_to_be_replaced);

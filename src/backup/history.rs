@@ -34,7 +34,8 @@ pub enum Event {
     Change { row: KeyValue, time_ms: Option<u64> },
 }
 
-/// Lists the changes of a key or a prefix, up to the revision of the first page.
+/// Passes the changes of a key or a prefix from the cluster's history to `visit`. They are fetched in pages, and end at the
+/// revision that the cluster had when it sent the first page.
 pub async fn of_cluster<E: From<ClientError>>(
     client: &KvClient,
     range: &KeyRange,
@@ -88,7 +89,8 @@ pub async fn of_backup<E: From<Error>>(
     list_puts(puts, &mut visit)
 }
 
-/// Lists all that the chains have, also after missing revisions. Returns the last revision that was read.
+/// Passes the changes of the selected keys from backup chains to `visit`. If some revisions are missing, it still lists the
+/// changes after them. Returns the last revision that was read.
 pub fn of_chain<E: From<Error>>(
     path: &Path,
     access: &Access,

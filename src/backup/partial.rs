@@ -59,7 +59,7 @@ impl Partial {
         let mut keep = || -> io::Result<()> {
             self.file().sync_all()?;
             fs::rename(&self.path, path)?;
-            // From now on, the old name may be another backup's.
+            // Do not remove the partial file's path on drop. After the rename, another backup may create a file there.
             self.file = None;
             File::open(dir)?.sync_all()
         };
@@ -75,7 +75,7 @@ impl Drop for Partial {
     }
 }
 
-/// Removes an incomplete file unless a backup is writing it. Its name must be one that no later backup uses.
+/// Removes an incomplete file unless a backup is writing it. The caller must pass only a path that no later backup will use.
 pub fn remove_if_abandoned(path: &Path) -> io::Result<()> {
     let file = open_existing(path)?;
     // An empty file may belong to a backup that is about to lock it.

@@ -5,12 +5,12 @@ use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 /// Takes warnings and remarks for the operator.
 pub type Notes<'n> = &'n mut dyn FnMut(&str);
 
-/// A bar of keys, whose number the caller sets once it is known.
+/// Returns a progress bar that counts keys. The caller sets the total once it is known.
 pub fn key_bar(what: &'static str) -> ProgressBar {
     styled(ProgressBar::new(0), what, "{prefix:8} {bar:40} {pos} of {len} keys, {eta} left")
 }
 
-/// A bar of bytes.
+/// Returns a progress bar that counts up to `bytes`.
 pub(crate) fn byte_bar(what: &'static str, bytes: u64) -> ProgressBar {
     styled(ProgressBar::new(bytes), what, "{prefix:8} {bar:40} {bytes} of {total_bytes}, {eta} left")
 }

@@ -1,11 +1,12 @@
-//! The generated names of backups, and which of those backups are deleted.
+//! Generates the file names of backups, and deletes old backups for `--keep`.
 //!
-//! A name is `aspen-2026-03-01T02-00-00.000Z-CLUSTER_ID.backup`, with `.age` after it if the backup is encrypted. It has
-//! the cluster ID because the machine that takes backups cannot decrypt them. Timers of earlier releases left out the ID.
+//! A name is `aspen-2026-03-01T02-00-00.000Z-CLUSTER_ID.backup`, with `.age` after it if the backup is encrypted. The cluster ID
+//! is in the name because the machine that takes backups cannot decrypt them to find it. The backup timers of earlier releases
+//! left out the ID.
 //!
 //! # Invariants
-//! A backup is deleted only if it is in the new backup's directory, has a generated name, is of the same cluster, and is
-//! older than the new one. Of backups that run at the same time, the newest therefore always remains.
+//! A backup is deleted only if it is in the new backup's directory, has a generated name, is of the same cluster, and is older
+//! than the new one. So if several backups run at the same time, the newest of them always remains.
 
 use std::fs::File;
 use std::io::Read;
@@ -25,7 +26,7 @@ const TIME: &str = "%Y-%m-%dT%H-%M-%S%.3fZ";
 const SUFFIX: &str = ".backup";
 const ENCRYPTED_SUFFIX: &str = ".backup.age";
 
-/// Deletes in flight. The first run with a low `--keep` may have thousands to do.
+/// The most delete requests in flight at a time. The first run with a low `--keep` may have thousands of backups to delete.
 const DELETES_MAX_COUNT: usize = 8;
 
 /// Bytes of a file that are read at a time in search of its header.
@@ -54,7 +55,7 @@ impl Name {
         let stem = text.strip_suffix(SUFFIX).or_else(|| text.strip_suffix(ENCRYPTED_SUFFIX))?;
         let (time, rest) = NaiveDateTime::parse_and_remainder(stem.strip_prefix(PREFIX)?, TIME).ok()?;
         let cluster_id: Option<ClusterId> = rest.strip_prefix('-').and_then(|id| id.parse().ok());
-        // The parsers also accept other spellings, which are not generated.
+        // Accept the name only if it is exactly what would be generated. The parsers above also accept other spellings.
         let id = cluster_id.map(|id| format!("-{id}")).unwrap_or_default();
         let is_generated = stem == format!("{PREFIX}{}{id}", time.format(TIME));
         is_generated.then(|| Self { time, text: text.to_owned(), cluster_id })
@@ -89,7 +90,8 @@ fn cluster_in_header(path: &Path) -> Option<ClusterId> {
     }
 }
 
-/// Deletes backups that are older than `stored`, so that `keep` remain with it. Returns how many were deleted.
+/// Deletes the oldest backups, so that `keep` backups remain, including the new backup `stored`. Only backups older than
+/// `stored` are counted and deleted. Returns how many were deleted.
 pub async fn apply(stored: &Destination, cluster_id: ClusterId, keep: u32) -> Result<usize, StorageError> {
     let (directory, name) = stored.split();
     let new = Name::parse(&name).expect("the new backup has a generated name");
@@ -111,7 +113,7 @@ pub async fn delete(
         match deleted {
             Err(error) if error.failure().is_some_and(|failure| failure.is_transient()) => return Err(error),
             Err(error) => refusal = refusal.or(Some(error)),
-            // Deleting a local file never yields, and the same thread must go on writing a chain.
+            // Yield, because deleting a local file never does, and this thread may also have to keep writing a backup chain.
             Ok(()) => tokio::task::yield_now().await,
         }
     }

@@ -10,7 +10,8 @@ use crate::progress::key_bar;
 use crate::reader::BackupReader;
 use crate::source::Source;
 
-/// Gives the output its name only once all of the source is verified. `adjust` returns the catalog to write.
+/// Copies `source` to `output` as an ordinary backup. The output gets its final name only once all of the source is verified.
+/// `adjust` receives the source's catalog (its leases, users, roles and clients), and returns the catalog to write.
 pub async fn rewrite(
     source: &Source,
     adjust: impl FnOnce(BackupCatalog) -> BackupCatalog,
@@ -21,7 +22,8 @@ pub async fn rewrite(
     let invalid = |source| Error::BackupInput { path: path(), source };
     let mut reader = BackupReader::open(source)?;
     let header = reader.header()?;
-    // An empty catalog would claim that the cluster had no users.
+    // Refuse a source that has no catalog of leases and users. Writing an empty catalog instead would claim that the cluster had
+    // no users.
     let catalog = adjust(reader.catalog().cloned().ok_or_else(|| Error::NoCatalog { path: path() })?);
     let mut writer = BackupWriter::begin(Vec::new(), header, &catalog).map_err(invalid)?;
     let mut encryption = Encryption::begin(recipients)?;

@@ -24,7 +24,7 @@ const PAGE_MAX_KEYS: u64 = 1_000;
 /// The revision at which the cluster is read.
 #[derive(Clone, Copy, Debug, Default)]
 pub enum At {
-    /// The newest one at the time of the first page.
+    /// All pages are read at the revision that was the newest when the first page was read.
     #[default]
     FirstPage,
     /// The newest revision at the time of each page, so that a compaction cannot fail the read.
@@ -38,7 +38,8 @@ pub struct Reading {
     pub at: At,
     pub is_stale: bool,
     pub keys_only: bool,
-    /// How many keys the caller needs. Later ones are read one at a time.
+    /// How many keys the caller expects to need, which limits the size of the pages. Any keys beyond that number are read one at
+    /// a time.
     pub needed: Option<u64>,
 }
 
@@ -49,7 +50,7 @@ impl From<At> for Reading {
 }
 
 pub struct Rows<'c> {
-    /// None after the last page.
+    /// Where further pages come from. It is `None` after the last page.
     origin: Option<Origin<'c>>,
     pub(crate) selection: Selection,
     /// The cluster that a backup was made of.
@@ -67,7 +68,7 @@ enum Origin<'c> {
 }
 
 impl<'c> Rows<'c> {
-    /// Reads the first page.
+    /// Starts to read the selected keys from the cluster, and fetches the first page.
     pub async fn of_cluster(
         client: &'c KvClient,
         selection: Selection,
@@ -87,7 +88,8 @@ impl<'c> Rows<'c> {
         Ok(Self { cluster_id: header.origin.cluster_id, ..rows })
     }
 
-    /// Reads the rows of a spool. All of them must have the same rank.
+    /// Reads the rows that were collected in a `Spool`. All rows must have been pushed with the same rank, so that they come out
+    /// in key order.
     pub(crate) fn of_spool(spool: Spool, revision: Revision) -> Result<Self, Error> {
         Ok(Self::new(Origin::Spool(spool.finish()?), KeyRange::all().into(), revision))
     }
@@ -130,7 +132,7 @@ impl<'c> Rows<'c> {
         Ok(&mut self.page)
     }
 
-    /// Whether the rows that remain are of a backup with authentication enabled.
+    /// Whether the remaining rows come from a backup of a cluster that had authentication enabled.
     pub fn are_protected(&self) -> bool {
         matches!(&self.origin, Some(Origin::Backup(reader)) if reader.catalog().is_some_and(|it| it.auth_enabled))
     }
@@ -177,7 +179,8 @@ struct Pager<'c> {
 }
 
 impl Pager<'_> {
-    /// Makes the next page begin at a key that is still to be read, so that a few keys are found without reading all others.
+    /// Makes the next page begin at `key`, if `key` is in a range that is still to be read. A few keys can thus be found without
+    /// reading all keys between them.
     fn skip_to(&mut self, key: &[u8]) {
         if let Some(index) = self.ranges.iter().position(|range| range.contains(key)) {
             self.ranges.drain(..index);

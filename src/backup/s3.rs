@@ -1,4 +1,5 @@
-//! Objects in an S3-compatible store. `rusty_s3` signs each request into its URL, so no URL may reach a message.
+//! Reads and writes objects in an S3-compatible store. `rusty_s3` puts each request's signature into its URL, so a request's URL
+//! must never appear in an error or log message.
 
 mod download;
 mod object;

@@ -58,7 +58,8 @@ impl Scratch {
     }
 
     pub fn create(&self) -> io::Result<RunWriter> {
-        // The buffer also takes age's header, whose write errors age would turn into debug text.
+        // Put the buffer below the encryption, so that writing age's header cannot fail. age would turn an I/O error in its
+        // header into debug text.
         let file = BufWriter::with_capacity(SCRATCH_BUFFER_BYTES, tempfile::tempfile_in(&self.directory)?);
         let output = match &self.key {
             None => Output::Plain(file),
@@ -107,7 +108,7 @@ impl RunWriter {
     }
 }
 
-/// A complete file, which can be read any number of times.
+/// A completely written temporary file of keys and rows, sorted by key. It can be read any number of times.
 pub struct Run {
     file: Rc<File>,
     key: Option<Rc<pq::Identity>>,
@@ -146,7 +147,7 @@ impl Read for FileCursor {
     }
 }
 
-/// Holds the next key in memory, but not its row.
+/// Reads a sorted temporary file. It holds the next key in memory, but reads that key's row only on request.
 pub struct RunReader {
     input: Box<dyn Read>,
     left: u64,

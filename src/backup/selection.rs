@@ -1,4 +1,4 @@
-//! Which keys a command means: ranges, such as single keys and prefixes, and patterns.
+//! Describes which keys a command applies to: single keys, prefixes, other ranges, and patterns.
 
 use aspen_model::KeyRange;
 use bytes::Bytes;
@@ -8,7 +8,8 @@ use bytes::Bytes;
 pub enum Selector {
     Key(Bytes),
     Prefix(Bytes),
-    /// `*` matches any bytes, including `/`. With a final `/`, it matches all keys below, and otherwise entire keys.
+    /// A pattern in which `*` matches any bytes, including `/`. If the pattern ends with `/`, it selects all keys that begin
+    /// with a match. Otherwise, it must match the entire key.
     Pattern(Bytes),
 }
 
@@ -21,7 +22,8 @@ impl Selector {
         }
     }
 
-    /// Whether it names no part of a key, as with an unset shell variable.
+    /// Whether this is an empty prefix, or a pattern with nothing but `*`. An unset shell variable can produce such a selector
+    /// by mistake.
     pub fn is_blank(&self) -> bool {
         match self {
             Self::Key(_) => false,

@@ -8,10 +8,11 @@ use std::io;
 
 use crate::scratch::{Run, RunReader, Scratch};
 
-/// Changes that are sorted in memory before they are written as a run.
+/// The most bytes of changes that are sorted in memory. They are then written to a sorted temporary file, called a run.
 pub const SORT_BUFFER_BYTES: usize = 64 * 1024 * 1024;
 
-/// Memory of a change beside its key and row: its share of a half-full tree node, and two allocations.
+/// The memory that a buffered change takes in addition to its key and row: its share of a half-full B-tree node, and the
+/// overhead of two allocations.
 pub const ENTRY_OVERHEAD_BYTES: usize = 160;
 
 /// The most runs that are merged at once. With the default buffer, 3 GiB of changes are sorted in one pass.
@@ -48,7 +49,8 @@ impl Sorter {
         Sorted::open(&self.runs)
     }
 
-    /// The number of runs whose next keys fit into the buffer's memory.
+    /// How many runs are merged at once. The merge holds one key of each run in memory, and those keys must fit into the size of
+    /// the sort buffer.
     fn fan_in(&self) -> usize {
         (self.max_bytes / self.longest_key_bytes).clamp(2, MERGED_RUNS_MAX_COUNT)
     }
@@ -58,7 +60,8 @@ impl Sorter {
         std::mem::take(&mut self.buffer).into_iter().try_for_each(|(key, row)| run.push(&key, &row))?;
         self.bytes = 0;
         self.runs.push((0, run.finish()?));
-        // Only runs of one size are merged, so a change is copied a logarithmic number of times.
+        // Merge only runs that have been through the same number of merges, so that each change is copied only a logarithmic
+        // number of times.
         while let Some(first) = self.runs.len().checked_sub(self.fan_in())
             && self.runs[first].0 <= self.runs[self.runs.len() - 1].0
         {

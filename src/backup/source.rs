@@ -30,7 +30,7 @@ use crate::scratch::temporary_file;
 
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
-/// A backup that can be opened any number of times. Only the newest reader may be used.
+/// A backup that can be opened any number of times. Once it is opened again, earlier readers must no longer be used.
 pub struct Source {
     path: PathBuf,
     identities: Identities,
@@ -49,7 +49,7 @@ type Generator = Box<dyn Fn() -> io::Result<Box<dyn Read>>>;
 struct Input {
     start: Vec<u8>,
     rest: Box<dyn Read>,
-    /// A regular file that holds exactly these bytes.
+    /// The regular file that holds exactly the bytes of this stream, if there is one.
     file: Option<File>,
 }
 
@@ -213,13 +213,14 @@ impl Source {
         Input::new(plain).map_err(|error| read_error(&self.path, error))
     }
 
-    /// Archives and snapshots are not read from start to end, so they need a regular file.
+    /// Returns the input as a regular file, and copies it to a temporary file if it is not one. Zip archives and etcd snapshots
+    /// need random access.
     fn as_file(&self, mut input: Input) -> Result<File, Error> {
         input.file.take().map_or_else(|| self.copy("read", &mut input.into_reader(), 0), Ok)
     }
 
-    /// Copies `from`, which has at least `min_bytes`, to a temporary file. It fails at once if those do not
-    /// fit, because a node may need that disk.
+    /// Copies `from` to a temporary file. `from` is known to have at least `min_bytes`. If the disk lacks that much space, this
+    /// fails at once instead of filling the disk, which a node may need.
     fn copy(&self, what: &'static str, from: &mut dyn Read, min_bytes: u64) -> Result<File, Error> {
         use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
         let (directory, mut copy) = temporary_file()?;

@@ -1,4 +1,5 @@
-//! Collects rows in any order, and returns them sorted. Many rows go into encrypted temporary files.
+//! Collects rows in any order, and returns them sorted. If the rows do not fit into memory, they are kept in encrypted temporary
+//! files.
 
 use std::collections::BTreeMap;
 
@@ -10,22 +11,24 @@ use crate::error::Error;
 use crate::scratch::Scratch;
 use crate::sort::{ENTRY_OVERHEAD_BYTES, Sorted, Sorter};
 
-/// Bytes that stay in memory, so that a restore of one write needs no disk.
+/// The most bytes of rows that are kept in memory. It exceeds the largest request, so a restore that fits into one write needs
+/// no temporary file.
 const SPOOL_MEMORY_MAX_BYTES: usize = 16 * 1024 * 1024;
 
 const _: () = assert!(REQUEST_CEILING_BYTES < SPOOL_MEMORY_MAX_BYTES);
 
 #[derive(Default)]
 pub(crate) struct Spool {
-    /// The encoded rows by sort key. They are copies, because a row's own bytes would keep its entire page in
-    /// memory.
+    /// The encoded rows, by their sort keys. The rows are copied, because each one is a slice of a whole page of rows, and would
+    /// keep that page in memory.
     memory: BTreeMap<Vec<u8>, Vec<u8>>,
     bytes: usize,
     files: Option<(Scratch, Sorter)>,
 }
 
 impl Spool {
-    /// Rows are ordered by rank, and then by key. A row replaces an earlier one that is equal in both.
+    /// Adds a row. Rows are returned in the order of `rank`, and then of their keys. A row replaces an earlier row with the same
+    /// rank and key.
     pub(crate) fn push(&mut self, rank: u64, row: &KeyValue) -> Result<(), Error> {
         self.insert([&rank.to_be_bytes(), &row.key[..]].concat(), row.encode_to_vec())
     }

@@ -1,10 +1,10 @@
 //! Syncs a large file in small steps while it is written.
 //!
-//! The kernel would collect gigabytes and write them at once, ahead of the log of a member on the same disk. The synced
-//! pages are dropped, so that they do not evict that member's state from memory.
+//! Otherwise the kernel would collect gigabytes and write them at once, which would delay the Raft log of a member on the same
+//! disk. The synced pages are dropped from the page cache, so that they do not evict that member's state.
 //!
 //! # Invariants
-//! The kernel reports a failed write only once, so the result of each sync reaches the caller.
+//! The result of each sync is returned to the caller, because the kernel reports a failed write only once.
 
 use std::fs::File;
 use std::io;
@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use tokio::task::JoinHandle;
 
-/// Bytes between two syncs. A sync of the log waits for one step at most, which takes 10 ms at 100 MB/s.
+/// Bytes that are written between two syncs. If a member syncs its Raft log on the same disk, it waits for at most this many
+/// bytes, which take 10 ms at 100 MB/s.
 const STEP_BYTES: usize = 1024 * 1024;
 
 /// The longest wait for the previous step's sync. It is short, because a node aborts a backup whose receiver
@@ -56,11 +57,12 @@ fn sync(file: &File) -> io::Result<()> {
     use rustix::fs::{Advice, FsWord, fadvise, fstatfs};
 
     const FUSE_SUPER_MAGIC: FsWord = 0x6573_5546;
-    // A mounted object store may upload the entire file at each sync.
+    // Do not sync on a FUSE file system. It may be a mounted object store, which may upload the entire file at each sync.
     if fstatfs(file).is_ok_and(|system| system.f_type == FUSE_SUPER_MAGIC) {
         return Ok(());
     }
-    // The next step is written meanwhile, and stays in memory until its own sync.
+    // Read the length before the sync, so that only synced pages are dropped from the cache. More bytes are written during the
+    // sync, and they stay cached until the next sync.
     let synced_bytes = std::num::NonZeroU64::new(file.metadata()?.len());
     file.sync_data()?;
     fadvise(file, 0, synced_bytes, Advice::DontNeed).ok();

@@ -1,5 +1,5 @@
-//! Opens the files of a chain. It distinguishes a [`Fault`] in those files from other errors, such as an
-//! outage.
+//! Opens the files of a backup chain. Its errors distinguish a [`Fault`], such as a missing or corrupt file, from other
+//! failures, such as an outage of the store.
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -22,7 +22,7 @@ use crate::source::read_error;
 pub(super) struct BaseReader(BackupReader);
 
 impl BaseReader {
-    /// Reads the header, which must agree with the chain's name.
+    /// Opens the chain's full backup and reads its header. Fails if the header's cluster or revision differs from the chain's name.
     pub(super) fn open(
         directory: &mut Directory,
         chain: &Chain,
@@ -80,7 +80,7 @@ pub(super) fn change_error(path: &Path, error: ChangeError) -> Error {
     }
 }
 
-/// Wraps a fault in an error. The caller fills in the last restorable position.
+/// Wraps a fault in the error for a broken chain. The error's last restorable position is left empty, for the caller to fill in.
 fn broken(fault: Fault) -> Error {
     ChainError::Broken { fault, last: None }.into()
 }
@@ -105,7 +105,8 @@ fn as_fault(error: Error) -> Error {
     }
 }
 
-/// Returns the fault of one change file, which other files may make up for. Any other error is passed on.
+/// Converts an error from reading one change file into a fault of that file, so that the caller can try other files with the
+/// same changes. An error that is not the file's fault is returned as `Err`.
 pub(super) fn fault_of(path: &Path, error: Error) -> Result<Fault, Error> {
     let reason = match as_fault(error) {
         Error::Chain(ChainError::Broken { fault, last: None }) => return Ok(fault),

@@ -23,8 +23,8 @@ use crate::progress::byte_bar;
 
 /// One item that [`changes`] passes to its visitor.
 pub enum Entry<'e> {
-    /// The listing continues from the full backup of this revision, because no chain has the changes just before it. Its
-    /// rows follow. `fault` is the reason if a file was unusable.
+    /// No chain has the changes just before `revision`, so the listing continues from the full backup of that revision. The
+    /// backup's rows follow this entry. If the changes are missing because a file was unusable, `fault` says why.
     Base {
         revision: Revision,
         fault: Option<Fault>,
@@ -37,7 +37,7 @@ pub enum Entry<'e> {
 #[derive(Clone, Copy)]
 pub struct Query<'q> {
     pub is_wanted: &'q dyn Fn(&[u8]) -> bool,
-    /// With 0, the listing begins with the oldest full backup.
+    /// Only changes after this revision are listed. With 0, the listing begins with the oldest full backup.
     pub after: Revision,
     /// The listing ends with this revision, or with the last one in the chains if that is lower.
     pub through: Revision,
@@ -45,7 +45,8 @@ pub struct Query<'q> {
 
 type Visit<'v> = &'v mut dyn FnMut(Entry<'_>) -> ControlFlow<()>;
 
-/// Returns the last revision that was read. If `visit` breaks, the error is [`Error::Stopped`].
+/// Passes the changes that `query` selects from the chains at `path` to `visit`, and returns the last revision that was read. If
+/// `visit` returns `Break`, the error is [`Error::Stopped`].
 pub fn changes(path: &Path, access: &Access, query: Query<'_>, visit: Visit<'_>) -> Result<Revision, Error> {
     let (mut directory, mut chains) = Directory::of_one_cluster(path, access)?;
     let through = query.through.min(Chain::newest(&chains).revision);
@@ -61,7 +62,8 @@ pub fn changes(path: &Path, access: &Access, query: Query<'_>, visit: Visit<'_>)
         // ordered by their first revisions.
         let index = chains.iter().rposition(|chain| chain.id.base.revision <= listing.reached).unwrap_or(0);
         match listing.read(&mut directory, chains.remove(index)) {
-            // The changes of a fork have already been listed, so no other chain can replace them.
+            // After most faults, continue with another chain. That is impossible after a fork, where two files disagree about a
+            // revision, because the disputed changes have already been listed.
             Err(Error::Chain(ChainError::Broken { fault, last })) if !matches!(fault, Fault::Fork { .. }) => {
                 listing.reached = listing.reached.max(last.unwrap_or_default().revision);
                 listing.fault = Some((fault, last));
@@ -94,7 +96,8 @@ struct Listing<'q, 'v> {
     visit: Visit<'v>,
     /// All changes up to this revision have been listed.
     reached: Revision,
-    /// The revision and the number of the last listed change. If its file proves corrupt, another file repeats the changes.
+    /// The revision of the last listed change, and its index within that revision. If a file proves corrupt, its changes are
+    /// read again from another file, and those up to here are skipped.
     last_listed: (Revision, u64),
     fault: Option<(Fault, Option<aspen_store::copies::backup::Position>)>,
 }

@@ -57,7 +57,7 @@ pub fn check(path: &Path, access: &Access, visit: &mut dyn FnMut(&Report<'_>)) -
                 }));
                 (Some(at), skipped_fault)
             }
-            // Retention never deletes the newest chain.
+            // Skip a chain that `--keep` is deleting during the check. This cannot be the newest chain, which is never deleted.
             Err(_) if index + 1 < chains.len() && directory.is_expiring(chain)? => continue,
             Err(Error::Chain(ChainError::Broken { fault, last })) => (last, Some(fault)),
             Err(Error::Storage(error)) if error.is_locked() => {

@@ -47,7 +47,7 @@ pub fn open(
             }
             return Ok(source);
         }
-        // A mistyped directory is reported as missing.
+        // Open the path first, so that a mistyped directory is reported as missing, and not as a single backup.
         source.open()?;
         return Err(ChainError::SingleBackup { path: path.to_owned() }.into());
     }
@@ -120,11 +120,11 @@ fn newer_backup(
     Ok(Some(source))
 }
 
-/// A chain that should have the target.
+/// A chain that, judging by its file names, can restore the target time or revision.
 struct Candidate<'c> {
     chain: &'c Chain,
     stop: Stop,
-    /// The next chain, if the target is between the two.
+    /// The next chain, if the target time is after the end of `chain` and before the start of the next chain.
     successor: Option<&'c Chain>,
 }
 
@@ -146,7 +146,8 @@ fn merge<'c>(
     let mut users_known_until = None;
     for candidate in &candidates {
         match candidate.merge(directory, part) {
-            // The newest state must be restorable even if the cluster was lost before a poll could confirm its users.
+            // Reject a merge whose users are uncertain at the target, unless the target is the newest state. That state must be
+            // restorable even if the cluster was lost before the backup command could confirm its users.
             Ok(Merged { users_known_until: Some(known), .. })
                 if matches!(part, Part::Everything) && target != Target::End =>
             {
@@ -157,7 +158,8 @@ fn merge<'c>(
                 return Ok((candidate.chain, merged));
             }
             Err(Error::Chain(ChainError::Broken { fault, last })) => {
-                // A chain whose full backup is unfinished must not hide the fault of the chain before it.
+                // Keep the first fault, unless it only says that a full backup is missing. That backup may just be unfinished,
+                // and must not hide the fault of the chain before it.
                 if matches!(first_fault, None | Some(Fault::NoBase { .. })) {
                     first_fault = Some(fault);
                 }
@@ -173,7 +175,7 @@ fn merge<'c>(
     }))
 }
 
-/// Returns the chains that should have the target, the best one first.
+/// Returns the chains that, judging by their file names, can restore the target. The best chain is first.
 fn candidates<'c>(
     directory: &mut Directory,
     chains: &'c [Chain],

@@ -104,13 +104,14 @@ impl Directory {
         Ok(all.into_iter().map(|(name, _)| name).filter(is_meant).collect())
     }
 
-    /// Whether a chain has lost its newest files since it was listed, which is how retention deletes one.
+    /// Whether a chain has lost its newest files since it was listed. That suggests that `--keep` is deleting the chain, because
+    /// it deletes the newest files first.
     pub(super) fn is_expiring(&self, chain: &Chain) -> Result<bool, StorageError> {
         let now = list_blocking(&self.path, &self.s3)?;
         Ok(!now.iter().any(|other| other.id == chain.id && other.extent() >= chain.extent()))
     }
 
-    /// The file or the URL of a name.
+    /// Returns the path or S3 URL of the file with this name in the directory.
     pub(super) fn path(&self, name: &str) -> PathBuf {
         self.path.join(name)
     }
@@ -142,7 +143,8 @@ impl Directory {
                     Err(error) if error.failure().is_some_and(|failure| failure.is_transient()) => {
                         return Err(error);
                     }
-                    // The file may never be needed. If it is, it is requested again.
+                    // Ignore a file that is too large or cannot be fetched, because it may never be needed. If it is needed,
+                    // `open` requests it again.
                     Ok(None) | Err(_) => {}
                 }
             }

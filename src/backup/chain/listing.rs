@@ -1,4 +1,5 @@
-//! The chains in a directory, as far as the names of their files describe them.
+//! Lists the backup chains in a directory. Everything here is derived from the names and sizes of their files, without reading
+//! any file.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,11 +10,12 @@ use super::name::{self, Base, ChangeFile, Entry, PREFIX};
 use crate::destination::Destination;
 use crate::error::storage::StorageError;
 
-/// How far an old chain may lag its successor while a writer adds to both. It equals the lag that a chain may
-/// have behind the cluster.
+/// How far an old chain may lag behind its successor while the backup command writes to both. It equals the time by which a
+/// chain may lag behind the cluster.
 const HANDOVER_LAG_MAX_MS: u64 = 10_000;
 
-/// A chain that lacks its full backup, and spans no more than this time, counts as an interrupted start.
+/// If a chain has no full backup and spans at most this time, the backup command is assumed to have been interrupted while it
+/// started the chain.
 const START_MAX_MS: u64 = 10 * 60 * 1000;
 
 #[derive(Clone, Debug)]
@@ -25,12 +27,13 @@ pub struct Chain {
 }
 
 impl Chain {
-    /// Returns the newest position that any of these chains reaches. Superseded chains do not count.
+    /// Returns the newest position (revision and time) that any of these chains reaches. It ignores a chain that lacks its full
+    /// backup if another chain reaches about as far.
     pub(super) fn newest(all: &[Self]) -> Position {
         all.iter().filter(|chain| !chain.is_superseded(all)).map(Self::extent).max().unwrap_or_default()
     }
 
-    /// The files that no gap separates from the base.
+    /// The change files that can be reached from the chain's full backup without crossing a missing file.
     pub(super) fn linked(&self) -> impl Iterator<Item = &ChangeFile> {
         let mut reached = self.id.base;
         self.changes.iter().filter(move |file| {
@@ -42,12 +45,13 @@ impl Chain {
         })
     }
 
-    /// Returns the furthest file that no gap separates from the base.
+    /// Returns the change file that reaches furthest, among those that no missing file separates from the full backup.
     pub fn last(&self) -> Option<&ChangeFile> {
         self.linked().max_by_key(|file| file.to)
     }
 
-    /// Returns the file from which a writer resumes: the furthest final one before any gap.
+    /// Returns the change file from which a writer resumes the chain: the one that reaches furthest, among those before any
+    /// missing file. Provisional files and the seal do not count.
     pub fn last_final(&self) -> Option<&ChangeFile> {
         self.linked().filter(|file| file.is_final()).max_by_key(|file| file.to)
     }
@@ -67,8 +71,8 @@ impl Chain {
         self.last_restorable() == Some(self.extent())
     }
 
-    /// Whether it lacks its full backup, and another chain reaches about as far. A writer stores changes while the full
-    /// backup is in progress, so this is not a fault.
+    /// Whether this chain lacks its full backup, and another chain that has one reaches about as far. The missing backup is then
+    /// not a fault, because a writer stores a new chain's changes while its full backup is still in progress.
     pub(super) fn is_superseded(&self, all: &[Self]) -> bool {
         let mut others =
             all.iter().filter(|other| other.base.is_some() && other.id.cluster_id == self.id.cluster_id);
@@ -80,8 +84,8 @@ impl Chain {
         self.base.is_none() && others.any(|other| is_as_far(other.extent()))
     }
 
-    /// Whether the chain is superseded, and its missing full backup loses no more restorable time than an
-    /// interrupted start does.
+    /// Whether this chain lacks its full backup, and can be ignored without reporting a fault. That is so if an earlier chain
+    /// reaches about as far. If this chain is only a short, interrupted start, a later chain suffices too.
     pub(super) fn is_dispensable(&self, all: &[Self]) -> bool {
         // A seal file shows that the full backup had been uploaded, so the start was not interrupted.
         let is_short = self.seal().is_none() && self.extent().time_ms <= self.id.base.time_ms + START_MAX_MS;
@@ -106,8 +110,8 @@ impl Chain {
         self.changes.iter().all(|file| ends.contains(&file.from))
     }
 
-    /// Returns the seal: the file whose name has the full backup's size and checksum. Release 0.1.3 writes
-    /// none.
+    /// Returns the chain's seal: a file without changes, whose name records the size and checksum of the full backup. Release
+    /// 0.1.3 writes no seal.
     pub fn seal(&self) -> Option<&ChangeFile> {
         self.changes.iter().find(|file| file.mark.kind() == Kind::Seal)
     }
@@ -147,7 +151,8 @@ impl Chain {
         self.changes.iter().map(|file| file.bytes).fold(base, u64::saturating_add)
     }
 
-    /// The names of its files, the newest first, so that an interrupted deletion leaves no gap.
+    /// The names of the chain's files, the newest first. If the files are deleted in this order, an interruption leaves a
+    /// shorter chain without a gap.
     pub fn names(&self) -> impl Iterator<Item = String> {
         let base = self.base.map(|base| name::base_name(self.id, base.is_encrypted));
         self.changes.iter().rev().map(|file| file.name(self.id)).chain(base)
@@ -173,8 +178,8 @@ async fn list_named(directory: &Destination, prefix: &str) -> Result<Vec<Chain>,
     if first.iter().all(Chain::is_continuous) {
         return Ok(first);
     }
-    // A listing can miss a file that is added while it runs, and still show the next file. A second listing
-    // has both.
+    // List the directory again before trusting a gap. A listing can miss a file that is added while it runs, and still show the
+    // next file. The second listing has both files.
     let mut second = list_once(directory, prefix).await?;
     for chain in &mut second {
         let extent = first.iter().find(|seen| seen.id == chain.id).map_or(chain.id.base, Chain::extent);

@@ -1,7 +1,7 @@
-//! The mark: the number in a change file's name. It encodes what a writer and a listing must know about the
-//! file, because neither can decrypt it.
+//! Defines the mark: a 64-bit number in a change file's name. It holds what a writer and a listing must know about the file,
+//! because neither can decrypt the file.
 //!
-//! Bit 39 is the layout. It is set in layout 2, and the other 63 bits are, from the highest:
+//! There are two layouts. Bit 39 is set in layout 2, whose other 63 bits are, from the highest:
 //!
 //! | bits | content |
 //! |---|---|
@@ -11,7 +11,10 @@
 //! | 12 | a digest of the users at the file's end, or 0 if they are not known |
 //! | 16 | a 1, and the lowest bits of the second in which the last revision was written; 0 if that is not known |
 //!
-//! A seal has a digest of the recipients in place of the last two fields. Release 0.1.3 writes layout 1:
+//! A seal is a file without changes that describes the chain's full backup. In place of the last two fields, it has a digest of
+//! the recipients, which are the keys that the chain is encrypted to.
+//!
+//! Release 0.1.3 writes layout 1. Its witness is a revision whose time is recorded in order to detect a rollback:
 //!
 //! | bits | content |
 //! |---|---|
@@ -19,7 +22,8 @@
 //! | 20 | how many revisions the witness is before the file's last one, plus 1; 0 without a witness; always below 2^19 |
 //! | 20 | the lowest bits of the second in which the witness was written |
 //!
-//! That release restores files of both layouts, and starts a chain of its own beside one of layout 2. Both must stay stable.
+//! Release 0.1.3 restores files of both layouts. If it finds a chain of layout 2, it starts a separate chain. Both layouts must
+//! stay stable.
 
 use aspen_model::Revision;
 
@@ -39,15 +43,15 @@ fn low(number: u64, bits: u32) -> u64 {
     number & ((1 << bits) - 1)
 }
 
-/// What a file says about the time between its two positions.
+/// The kind of a change file, which says what the file records about the period that it covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// The file has the time of each change, so the state at each second can be restored.
     Timed = 0,
     /// The file has all changes, but not their times.
     Untimed = 1,
-    /// The file has changes without their times, because the cluster did not answer a poll. A later file
-    /// repeats the changes, and no file continues this one.
+    /// The file has changes without their times, because the cluster did not answer when the writer asked for the times. A later
+    /// file repeats these changes, and no file starts from the end of this one.
     Provisional = 2,
     /// The file has no changes. Its name describes the full backup.
     Seal = 3,
@@ -71,8 +75,8 @@ impl Sum {
     }
 }
 
-/// A stored revision with the time that the cluster gave it. It reveals a rollback, after which the same
-/// revision has another time.
+/// A revision in the chain, and the second in which the cluster wrote it. If the cluster later reports another time for that
+/// revision, the cluster was rolled back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Witness {
     pub revision: Revision,
@@ -88,9 +92,9 @@ impl Witness {
 /// What a file says about users, roles and clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Users {
-    /// Whether they may have changed between the file's start and its end.
+    /// Whether users, roles or clients may have changed between the file's start and its end.
     pub may_differ: bool,
-    /// Their digest at the file's end. It is below [`USERS_MODULUS`].
+    /// A digest of the users, roles and clients at the file's end, if they are known. It is below [`USERS_MODULUS`].
     pub digest: Option<u64>,
 }
 
@@ -103,7 +107,7 @@ impl Users {
 pub struct Mark(pub u64);
 
 impl Mark {
-    /// `witness` must be of the file's last revision.
+    /// Builds the mark of a change file. `witness` must describe the file's last revision.
     pub fn new(kind: Kind, sum: Sum, users: Users, witness: Option<Witness>) -> Self {
         let digest = users.digest.map_or(0, |digest| digest + 1);
         let second = witness.map_or(0, |witness| (1 << SECOND_BITS) | witness.second);
@@ -138,7 +142,8 @@ impl Mark {
         }
     }
 
-    /// Layout 1 marks no change of users, so a reader must also compare the catalogs.
+    /// Returns what the mark says about users, roles and clients. A mark of layout 1 never reports a change, so a reader must
+    /// also compare the users that are stored inside the files.
     pub fn users(self) -> Users {
         if self.kind() == Kind::Seal {
             return Users::UNKNOWN;
@@ -157,7 +162,7 @@ impl Mark {
         self.field(28, 32).is_none_or(|field| field == sum.field())
     }
 
-    /// Whether the mark shows that its chain is written for the recipients with this digest.
+    /// Whether this mark proves that its chain is encrypted to the public keys whose digest is `recipients`.
     pub fn has_recipients(self, recipients: u64) -> bool {
         match self.field(0, RECIPIENTS_BITS) {
             Some(digest) => self.kind() == Kind::Seal && digest == low(recipients, RECIPIENTS_BITS),
@@ -165,7 +170,8 @@ impl Mark {
         }
     }
 
-    /// The witness of a file that ends at `end`.
+    /// Returns the revision and time that this mark records in order to detect a rollback, if it records any. `end` is the
+    /// file's last revision.
     pub fn witness(self, end: Revision) -> Option<Witness> {
         let distance = match self.field(SECOND_BITS, 1) {
             None => low(self.0 >> 20, 20).checked_sub(1)?,

@@ -24,8 +24,8 @@ use crate::progress::byte_bar;
 use crate::scratch::{Run, RunReader, RunWriter, Scratch};
 use crate::sort::{SORT_BUFFER_BYTES, Sorted, Sorter};
 
-/// How many files after the target are searched for a catalog. During a failover, each writer stores one file
-/// without a catalog.
+/// How many change files after the target are searched for a catalog (the record of all leases, users and roles). Several are
+/// needed, because during a failover each writer stores one file without a catalog.
 const LOOK_AHEAD_MAX_COUNT: usize = 4;
 
 /// How much of the restored state the caller needs.
@@ -49,7 +49,8 @@ pub(super) struct Merged {
     pub(super) at: Position,
     pub(super) skipped_fault: Option<Fault>,
     pub(super) unrecorded_leases: usize,
-    /// The last position whose users are known. It is present only if the users at the target are uncertain.
+    /// Present only if the chain cannot show which users the cluster had at the target. It is the last position at which the
+    /// users are known.
     pub(super) users_known_until: Option<Position>,
     header: BackupHeader,
     pub(super) catalog: BackupCatalog,
@@ -90,7 +91,7 @@ impl Merged {
             lease.ttl_s = UNRECORDED_LEASE_TTL_S;
             unrecorded_leases += 1;
         }
-        // Clients may have seen later revisions.
+        // A restored cluster must not continue counting from this backup's revision, because clients may have seen later revisions.
         catalog.keeps_revisions = false;
         let origin = BackupOrigin { created_ms: replay.at.time_ms, ..header.origin };
         let header = BackupHeader { origin, revision: replay.at.revision, keys: rows.records };
@@ -112,7 +113,8 @@ impl Merged {
     }
 }
 
-/// The leases of the next catalog after the target. The restore does not depend on those files, so errors are ignored.
+/// Returns the leases that the first change file after the target records, among the next few files. The restore does not depend
+/// on those files, so errors are ignored.
 fn next_leases(directory: &mut Directory, chain: &Chain, stop: Stop) -> Option<Vec<BackupLease>> {
     let later = chain.changes.iter().filter(|file| !stop.needs(file));
     later.take(LOOK_AHEAD_MAX_COUNT).find_map(|file| {
@@ -122,23 +124,26 @@ fn next_leases(directory: &mut Directory, chain: &Chain, stop: Stop) -> Option<V
     })
 }
 
-/// Returns the leases to restore, ordered by ID. `used` has the leases that keys are attached to. An unknown
-/// time to live is 0.
+/// Returns the leases to restore, ordered by ID: those in `used`, which keys are attached to, and those in `recorded`, which the
+/// chain has recorded up to the target. `later` was recorded after the target, and only supplies times to live. An unknown time
+/// to live is 0.
 fn leases(mut used: BTreeMap<i64, u64>, recorded: &[BackupLease], later: &[BackupLease]) -> Vec<BackupLease> {
     for lease in recorded {
-        // The catalog is a little older than the keys, so both together can exceed the limit.
+        // The leases were recorded a little earlier than the keys, so the recorded and the used leases together can exceed the
+        // cluster's limit.
         if (used.len() as u64) < limits::LEASES_MAX_COUNT {
             used.entry(lease.id).or_default();
         }
     }
-    // An ID can be granted again with another time to live. With the longest, no lease expires early.
+    // Take the longest time to live, so that no lease expires early. The records can differ, because an ID can be granted again
+    // with another time to live.
     for lease in recorded.iter().chain(later) {
         used.entry(lease.id).and_modify(|ttl_s| *ttl_s = lease.ttl_s.max(*ttl_s));
     }
     used.into_iter().map(|(id, ttl_s)| BackupLease { id, ttl_s }).collect()
 }
 
-/// A row without its key, which temporary files store separately.
+/// Encodes a row for a temporary file. The key is left out, because those files store it separately.
 fn encode(row: &BackupRow<'_>) -> Vec<u8> {
     let row = BackupRow { key: &[], ..*row };
     let mut encoded = Vec::with_capacity(row.bytes());
@@ -146,7 +151,7 @@ fn encode(row: &BackupRow<'_>) -> Vec<u8> {
     encoded
 }
 
-/// Interleaves the rows of the full backup with the changes, which replace them.
+/// Merges the rows of the full backup with the sorted changes, in key order. A change replaces the backup's row with the same key.
 struct Join {
     changes: Sorted,
     rows: RunWriter,
@@ -183,7 +188,7 @@ impl Join {
 
 struct Encoder {
     merged: Rc<Merged>,
-    /// `None` once the trailer is written.
+    /// The reader of the merged rows. It is `None` once all rows and the backup's trailer are written.
     rows: Option<RunReader>,
     writer: BackupWriter<VecDeque<u8>>,
 }

@@ -38,7 +38,7 @@ pub struct ChangeFile {
 }
 
 impl ChangeFile {
-    /// Whether a writer may continue it.
+    /// Whether a writer may continue the chain from the end of this file. That is so unless the file is provisional or a seal.
     pub fn is_final(&self) -> bool {
         matches!(self.mark.kind(), Kind::Timed | Kind::Untimed)
     }
@@ -91,7 +91,7 @@ pub(super) fn parse(name: &str, bytes: u64) -> Option<(ChainId, Entry)> {
         }
         _ => return None,
     };
-    // The parsers also accept other spellings, which are not generated.
+    // Accept the name only if it is exactly what a writer would generate. The parsers above also accept other spellings.
     (generated == name).then_some((chain, entry))
 }
 

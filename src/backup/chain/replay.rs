@@ -31,14 +31,15 @@ pub struct Change<'c> {
     pub revision: Revision,
     /// The index of this change within its revision, from 1. A transaction may change one key several times.
     pub number: u64,
-    /// When the change was written. It is `None` if the file is not timed.
+    /// When the change was written. It is `None` if the change file does not record the times of its changes.
     pub time_ms: Option<u64>,
     pub key: &'c [u8],
     /// The new row, or `None` for a delete.
     pub put: Option<BackupRow<'c>>,
 }
 
-/// Receives each change. If a file proves corrupt, it receives that file's changes again from another file.
+/// A callback that receives each change. If a file proves corrupt partway, the callback receives that file's changes a second
+/// time, from another file.
 type Apply<'a> = &'a mut dyn FnMut(Change<'_>) -> Result<(), Error>;
 
 /// A hash of each revision's changes, by which overlapping files are compared.
@@ -66,7 +67,8 @@ impl Replay {
         stop: Stop,
         apply: Apply<'_>,
     ) -> Result<Self, Error> {
-        // A wrong key or a missing full backup is reported before the long part.
+        // Open the full backup first, so that a wrong decryption key or a missing backup is reported before the slow reading of
+        // all changes.
         let catalog = BaseReader::open(directory, chain, &ProgressBar::hidden())?.0.catalog();
         let mut replay = Self::new(stop, chain.id.base, Catalogs::new(stop, chain.id.base, catalog));
         let target = stop.target;
@@ -121,7 +123,8 @@ impl Replay {
         }
     }
 
-    /// Applies the changes in a file that are not applied yet. No later file repeats a revision up to `next`.
+    /// Applies those changes of one file that are not applied yet. `next` is the revision at which the next file starts, so only
+    /// revisions after `next` can appear again in a later file.
     fn read(
         &mut self,
         mut reader: ChangeReader<Box<dyn Read>>,
@@ -145,7 +148,8 @@ impl Replay {
                     if self.stop.includes(position) {
                         at = at.join(position);
                     } else if position.revision <= self.stop.revision {
-                        // Another writer has given this revision a later time.
+                        // The revision belongs to the target, although this file dates it after the target's time. Two writers
+                        // can give one revision different times.
                         at.revision = at.revision.max(position.revision);
                     }
                     continue;

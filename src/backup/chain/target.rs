@@ -21,7 +21,7 @@ pub enum Target {
 }
 
 impl Target {
-    /// The chains that begin at or before the target. There is at least one.
+    /// Returns the chains that begin at or before the target. Fails if there is none.
     pub(super) fn begun(self, chains: &[Chain]) -> Result<Vec<&Chain>, ChainError> {
         let begun: Vec<_> = chains.iter().filter(|chain| self.includes(chain.id.base)).collect();
         if begun.is_empty() {
@@ -40,7 +40,8 @@ impl Target {
         }
     }
 
-    /// Whether a position is at or after the target, if the newest state is at `end`.
+    /// Whether the position `at` is at or after the target. `end` is the position of the newest state, which is what the target
+    /// `End` means.
     pub(super) fn is_reached(self, at: Position, end: Position) -> bool {
         match self {
             Self::End => at >= end,

@@ -1,10 +1,10 @@
-//! The times that the chains of one cluster can restore, and the holes between them, by the names of their files alone.
+//! Computes which times the chains of one cluster can restore, and the holes in between. It uses only the names of their files.
 //!
 //! # Invariants
-//! - A time is covered only by a timed file, or by lying between two chains of which the first ends at the
-//!   revision with which the second begins.
-//! - A file that spans a pause of its writer may instead span a jump of the clock. It counts only if no other file
-//!   contradicts it.
+//! - A time can be restored only in two cases: a file that records the times of its changes covers it, or it lies between two
+//!   chains of which the first ends at the revision at which the second begins.
+//! - A file that covers an unusually long time may mean that its writer paused, or that the clock jumped. Such a file counts
+//!   only if the times in no other file contradict it.
 
 use aspen_model::clock::whole_second_ms;
 use aspen_store::copies::backup::{ChainId, Position};
@@ -21,14 +21,15 @@ const UNPAUSED_MAX_MS: u64 = 90_000;
 /// How far two writers may disagree about the time of a revision.
 const DISAGREEMENT_MAX_MS: u64 = 10_000;
 
-/// The time after one position, up to and including another.
+/// A period of one chain: the time after the position `from`, up to and including the position `to`.
 #[derive(Clone, Copy)]
 pub(super) struct Span<'c> {
     pub(super) chain: &'c Chain,
     pub(super) from: Position,
     pub(super) to: Position,
     pub(super) proof: Proof<'c>,
-    /// A chain that has a later revision at an earlier time, or the reverse.
+    /// A chain whose times contradict this span, because it has a later revision at an earlier time, or an earlier revision at a
+    /// later time.
     pub(super) contradicted_by: Option<ChainId>,
 }
 
@@ -40,7 +41,7 @@ pub(super) enum Proof<'c> {
 }
 
 impl Span<'_> {
-    /// Returns why the span cannot restore the complete state of its times, if there is such a reason.
+    /// Returns why the complete state cannot be restored to the times in this span, or `None` if it can.
     pub(super) fn flaw(&self) -> Option<Why> {
         let is_paused = self.to.time_ms > self.from.time_ms + UNPAUSED_MAX_MS;
         match self.proof {
@@ -66,8 +67,8 @@ pub(super) fn keeps_users(chain: &Chain, next: &Chain) -> bool {
     digests[0] == digests[1] || last.is_some_and(|file| file.mark.is_of_layout_1())
 }
 
-/// A period that cannot be restored. The time of `from` and the times after `to` can, unless they are in
-/// another hole.
+/// A period that cannot be restored. It begins just after the time of `from`, and includes the time of `to`. The times outside
+/// it can be restored, unless they are in another hole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hole {
     /// The chain in or after which it begins.
@@ -77,7 +78,8 @@ pub struct Hole {
     pub why: Why,
 }
 
-/// The spans that no missing file separates from their full backups, ordered by the time of their start.
+/// The periods that the chains cover, ordered by their start times. It leaves out change files that a missing file separates
+/// from their chain's full backup.
 pub(super) struct Timeline<'c>(Vec<Span<'c>>);
 
 impl<'c> Timeline<'c> {
@@ -102,12 +104,12 @@ impl<'c> Timeline<'c> {
         Self(spans)
     }
 
-    /// The spans that contain a time, whatever their flaws.
+    /// Returns the spans that contain this time, including spans that cannot be restored.
     pub(super) fn at(&self, time_ms: u64) -> impl Iterator<Item = &Span<'c>> {
         self.0.iter().filter(move |span| span.from.time_ms < time_ms && time_ms <= span.to.time_ms)
     }
 
-    /// The nearest positions before and after a time that no span covers.
+    /// For a time that cannot be restored, returns the nearest positions before and after it whose keys can be restored.
     pub(super) fn around(&self, time_ms: u64) -> (Option<Position>, Option<Position>) {
         let usable = || self.0.iter().filter(|span| span.has_keys());
         let before = usable().map(|span| span.to).filter(|at| at.time_ms < time_ms);
@@ -115,7 +117,7 @@ impl<'c> Timeline<'c> {
         (before.max_by_key(|at| at.time_ms), after)
     }
 
-    /// The whole seconds that none of the usable spans covers.
+    /// Returns the holes between the spans that `is_usable` accepts. A hole counts only if it contains a time that is a whole second.
     fn gaps(&self, is_usable: impl Fn(&Span<'_>) -> bool) -> Vec<Hole> {
         let Some(last) = self.0.iter().max_by_key(|span| span.to.time_ms) else { return Vec::new() };
         let end = Span { from: last.to, ..*last };
@@ -147,7 +149,8 @@ fn find_contradictions(spans: &mut [Span<'_>]) {
     let timed = spans.iter().filter(|span| span.has_keys());
     let mut points: Vec<_> = timed.map(|span| (span.to, span.chain.id)).collect();
     points.sort_unstable();
-    // The latest time up to each point, and the earliest from it on.
+    // The points are ordered by revision. For each point, `latest` gets the latest time among the points up to it, and
+    // `earliest` the earliest time among the points from it on.
     let mut latest: Vec<_> = points.iter().map(|(at, chain)| (at.time_ms, *chain)).collect();
     let mut earliest = latest.clone();
     for index in 1..points.len() {

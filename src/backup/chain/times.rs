@@ -66,7 +66,8 @@ pub(super) fn resolve<'c>(
         }
     }
     let Some((chain, file, error)) = failure.filter(|_| found.is_empty()) else { return Ok(found) };
-    // Report a wrong key or an earlier fault first, so that the error names a position that can be restored.
+    // Replay the chain up to the faulty file first. A wrong decryption key or an earlier fault is then reported instead, so the
+    // error always names a position that can be restored.
     Replay::run(directory, chain, Stop::at(file.from.revision), &mut |_| Ok(()))?;
     let fault = fault_of(&directory.path(&file.name(chain.id)), error)?;
     Err(ChainError::Broken { fault, last: Some(file.from) }.into())
@@ -84,8 +85,9 @@ fn search(
     let mut is_of_receipt = false;
     while let Some(row) = reader.next_row().map_err(|error| change_error(&path, error))? {
         let ChangeRow::Revision(at) = row else { continue };
-        // Times from the log are whole seconds, unless a writer raised them to just after the file's start.
-        // Any other time is when the writer received the change.
+        // Detect times that say when the writer received a change, instead of when the cluster wrote it. A time from the
+        // cluster's log is a whole second, unless the writer raised it to 1 ms after the file's start. Any other time is a time
+        // of receipt.
         is_of_receipt |= !at.time_ms.is_multiple_of(SECOND_MS) && at.time_ms != file.from.time_ms + 1;
         if at.time_ms < time_ms {
             revision = at.revision;

@@ -1,7 +1,8 @@
-//! Finds the leases, users, roles and clients of a replay's target.
+//! Finds the leases, users, roles and clients that the cluster had at the time or revision to which a chain is replayed.
 //!
-//! A file's catalog has them as of the file's end. If the users have changed during a file's time, those of
-//! the positions inside it are not known, and a key could come back with less protection than it had.
+//! A change file may hold a catalog, which lists all of those as of the file's end. If the users changed during the period that
+//! a file covers, the users at positions inside that period are unknown. A key restored to such a position could have less
+//! protection than it had.
 
 use aspen_model::{BackupCatalog, BackupLease};
 use aspen_store::copies::backup::Position;
@@ -15,16 +16,16 @@ pub(super) struct Catalogs {
     /// The newest catalog up to the target.
     pub(super) newest: BackupCatalog,
     at: Position,
-    /// What the name of that catalog's file says about users. The full backup gets its digest from the file
-    /// after it.
+    /// What is known about the users in `newest`, from the name of the file that holds that catalog. A full backup's name has no
+    /// digest of users, so the digest is taken from the change file that follows it.
     users: Users,
     /// The leases at the end of the file that contains the target.
     pub(super) later_leases: Option<Vec<BackupLease>>,
-    /// The user digests of the files that contain the target, and during which the users have not changed.
+    /// The digests of the users, one from each change file that covers the target and during which the users did not change.
     stable_digests: Vec<Option<u64>>,
     /// The last position, up to the target, at which the users are known.
     pub(super) last_known: Position,
-    /// Files of release 0.1.3 with a change of users, which their names do not show.
+    /// The files of release 0.1.3 during which the users changed. That release does not mark such a change in the file's name.
     pub(super) unmarked: Vec<ChangeFile>,
 }
 
@@ -60,8 +61,8 @@ impl Catalogs {
             self.last_known = self.last_known.max(file.to);
         }
         let Some(mut catalog) = catalog else { return };
-        // The catalog of such a file was read some time after its last revision. It is used only to restore
-        // the newest state, for which there is no better one.
+        // If a file's name says that the users are unknown, its catalog was read some time after its last revision. Such a
+        // catalog is used only to restore the newest state, for which there is no better catalog.
         let is_late = users == Users::UNKNOWN;
         if !self.stop.includes(file.to) || (is_late && self.stop.target != Target::End) {
             self.later_leases = Some(catalog.leases);
@@ -71,10 +72,11 @@ impl Catalogs {
         }
     }
 
-    /// Whether the cluster had the users of the newest catalog at the target.
+    /// Whether it is certain that the users in `newest` are those that the cluster had at the target.
     pub(super) fn are_certain(&self) -> bool {
         let is_exact = self.at.revision == self.stop.revision && !matches!(self.stop.target, Target::Time(_));
-        // Other files can make up for the changes of a lost file, but perhaps not for its catalog.
+        // Check that the digest matches that of `newest`. A newer catalog may have been in a lost file, even if other files have
+        // all of that file's changes.
         let is_same = |digest: &Option<u64>| digest.is_none() || *digest == self.users.digest;
         self.users != Users::UNKNOWN && (is_exact || self.stable_digests.iter().any(is_same))
     }

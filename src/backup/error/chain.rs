@@ -18,12 +18,12 @@ pub enum Fault {
     Unusable { path: PathBuf, reason: String },
     #[error("{} and another file of its chain disagree about revision {revision}, so they are of different histories", path.display())]
     Fork { path: PathBuf, revision: Revision },
-    /// A file needs another key, or is archived.
+    /// A file cannot be read for now: it needs another decryption key, or the S3 store has archived it.
     #[error("{0}")]
     Locked(String),
 }
 
-/// Why the chains have a hole. If several reasons apply, the last one counts.
+/// Why a period of time cannot be restored from the chains. If several reasons apply, the variant that is declared last is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum Why {
     #[error("no chain has the changes of that time")]
@@ -129,8 +129,8 @@ fn and_next(next: Option<Position>) -> String {
     next.map(|next| format!(", and the next one is {}", describe(first(next)))).unwrap_or_default()
 }
 
-/// Returns a chain's base with the earliest time that `--at` can restore from it, which is the next whole
-/// second.
+/// Returns the earliest position that `--at` can restore from a chain whose full backup is at `base`. It has the same revision,
+/// and the time of the next whole second.
 pub fn first(base: Position) -> Position {
     Position { time_ms: (base.time_ms + 1).next_multiple_of(1000), ..base }
 }

@@ -93,7 +93,8 @@ fn details(code: &str, message: &str) -> String {
 }
 
 impl Failure {
-    /// Whether the same request may succeed later. An error with status 200 arose after the response had begun.
+    /// Whether the same request may succeed later. That includes an error with status 200, which a store sends if it fails after
+    /// it has begun its response.
     pub fn is_transient(&self) -> bool {
         match self {
             Self::Network(_) | Self::CutShort | Self::NotVisible => true,
@@ -177,7 +178,8 @@ impl StorageError {
         }
     }
 
-    /// Whether one file needs another key or is archived. Other files may still be readable.
+    /// Whether the error is that one file needs another decryption key, or was archived by the store. Other files may still be
+    /// readable.
     pub fn is_locked(&self) -> bool {
         matches!(self, Self::NoIdentity { .. } | Self::WrongIdentity { .. })
             || self.failure().is_some_and(Failure::is_archived)

@@ -28,7 +28,7 @@ fn content(file: &[u8]) -> (Bytes, Vec<KeyValue>) {
     (prefix, rows)
 }
 
-/// Text and binary values, in UTF-8 and in UTF-16.
+/// Returns the fuzzer's seed files, which have text and binary values, and are encoded in UTF-8 and in UTF-16.
 pub fn export_seeds() -> Vec<(&'static str, Vec<u8>)> {
     let json = r#"{"prefix": "a/", "keys": [{"key": "a/text", "value": "one\n"}, {"key": "a/icon", "value": {"base64": "AP8="}}]}"#;
     let wide = [0xfeff].into_iter().chain(json.encode_utf16()).flat_map(u16::to_le_bytes);

@@ -1,6 +1,7 @@
-//! The full backup with which a chain begins.
+//! Takes the full backup with which a chain begins.
 //!
-//! The changes after it are stored while it is uploaded, because the cluster may compact them before a long upload ends.
+//! The changes after that backup are already stored while the backup is being uploaded, because the cluster may compact them
+//! before a long upload ends.
 
 use aspen_client::BackupBody;
 use aspen_model::clock::SECOND_MS;
@@ -18,7 +19,8 @@ use crate::download::{download_after, report};
 use crate::error::Error;
 use crate::error::storage::StorageError;
 
-/// Returns once the new chain can be restored. If it is cancelled, the backup stays in `upload`, for [`discard`].
+/// Starts a new chain with a full backup, and returns the chain's writer once the chain can be restored. If this future is
+/// cancelled, the unfinished backup stays in `upload`, for [`discard`] to remove.
 pub(super) async fn start_chain(
     job: &Job<'_>,
     before: &Poll,
@@ -28,11 +30,13 @@ pub(super) async fn start_chain(
     job.throttle_full_backups().await;
     let mut body = client.backup_as(*format, None).await?;
     let (header, front) = read_header(&mut body).await?;
-    // The node has fixed the backup's state by now, so the backup has no write from after this clock reading.
+    // Read the cluster's clock. The node chose the backup's revision before it sent the header, so the backup has no write that
+    // is later than this reading.
     let (poll, clock) = job.poll(header.revision).await?;
     let cluster_id = header.origin.cluster_id.ok_or(StorageError::NoCluster)?;
     let mut at = clock.position(header.revision, poll.reading);
-    // If the poll was slow, the time of the next write shows how long the backup's state was current.
+    // If the poll was slow, the backup's revision may no longer have been the newest at the poll's time. The time of the next
+    // revision then shows until when it was the newest.
     let next_ms = poll
         .time_ms(at.revision.next())
         .filter(|ms| ms + SECOND_MS > before.reading.ms && clock.is_certain());
@@ -48,7 +52,8 @@ pub(super) async fn start_chain(
             output.write(bytes).await
         };
         download_after(front, body, recipients, write).await?;
-        // The seal comes first, so that another copy can join the chain as soon as the full backup appears.
+        // Store the seal, the file that describes the full backup, before the backup gets its name. Another instance of the
+        // command can then join the chain as soon as the backup appears.
         job.store(id, draft::seal(id, sum, recipients)).await?;
         Ok(output.keep().await?)
     };
@@ -72,7 +77,8 @@ pub(super) async fn start_chain(
     Ok(writer)
 }
 
-/// Refuses a full backup that would probably fill the disk, which would also end the current chain.
+/// Fails if the local disk has less free space than the current chain's full backup takes. Another full backup would then
+/// probably fill the disk, which would end the current chain too.
 pub(super) fn ensure_space(job: &Job<'_>, current: ChainId) -> Result<(), StorageError> {
     if let Destination::File(base) = job.base(current)
         && let (Ok(last), Ok(disk)) = (base.metadata(), rustix::fs::statvfs(&base))

@@ -1,8 +1,8 @@
-//! The cluster's clock as a writer estimates it: the last trusted reading, plus the time since on this
-//! machine's monotonic clock.
+//! Estimates the cluster's clock for the writer of a backup chain. The estimate is the last trusted reading of that clock, plus
+//! the time that has since passed on this machine's monotonic clock.
 //!
 //! # Invariants
-//! A reading that contradicts the earlier ones counts only once further readings have agreed with it for `DOUBT_MS`.
+//! A reading that contradicts the earlier ones is trusted only once further readings have agreed with it for `DOUBT_MS`.
 
 use std::time::Duration;
 
@@ -10,10 +10,11 @@ use aspen_model::Revision;
 use aspen_store::copies::backup::Position;
 use tokio::time::Instant;
 
-/// How far two members' readings may differ. Each is within a second of the median.
+/// How far the clock readings from two members may differ. Each member's time is within a second of the cluster's median time.
 pub(super) const SKEW_MAX_MS: u64 = 2_500;
 
-/// A member that has just started can answer with its own wrong clock for some seconds.
+/// Time for which readings must agree with each other before they replace a trusted reading that they contradict. A member that
+/// has just started can answer with its own wrong clock for some seconds.
 const DOUBT_MS: u64 = 15_000;
 
 /// A member's clock time, which it read between the local instants `sent` and `received`.
@@ -25,7 +26,7 @@ pub(super) struct Reading {
 }
 
 impl Reading {
-    /// The earliest time that the same clock can show at an instant.
+    /// The earliest time that the member's clock can show at the local `instant`, judging by this reading.
     fn min_ms_at(self, instant: Instant) -> u64 {
         continued(self.ms, self.received, instant)
     }
@@ -56,7 +57,7 @@ pub(super) enum Trend {
     Steady,
     Ahead,
     Behind,
-    /// The cluster's clock was set, and this is the first trusted reading since.
+    /// The cluster's clock has jumped, and this is the first reading after the jump that is trusted.
     Set,
 }
 
@@ -84,7 +85,8 @@ impl Clock {
         self.doubted.is_none()
     }
 
-    /// The position of a revision that was the newest at the last reading.
+    /// Pairs `revision`, which was the cluster's newest at the last `reading`, with its time. The time is that of the reading if
+    /// it is trusted, and is estimated otherwise.
     pub(super) fn position(self, revision: Revision, reading: Reading) -> Position {
         Position { revision, time_ms: if self.is_certain() { reading.ms } else { self.ms_at(reading.sent) } }
     }

@@ -18,19 +18,21 @@ pub(super) struct Draft {
     pub(super) from: Position,
     pub(super) to: Position,
     pub(super) kind: Kind,
-    /// The time of each revision in the file. Those revisions are the first of the pending ones.
+    /// The time of each revision that the file will hold. The entries correspond, in order, to the first revisions in the queue
+    /// of pending changes.
     pub(super) times_ms: Vec<u64>,
     pub(super) users: Users,
     pub(super) witness: Option<Witness>,
     pub(super) catalog: Option<Catalog>,
-    /// Whether the last revision may have been written after the time of `to`.
+    /// Whether the time of the file's last revision is unknown, so that the revision may have been written after the time of `to`.
     pub(super) ends_in_hole: bool,
-    /// Whether the file reaches the poll's revision, so that no further file is needed.
+    /// Whether the file reaches the revision that the cluster had when it was last polled, so that no further file is needed for now.
     pub(super) is_complete: bool,
 }
 
 impl Draft {
-    /// Returns a provisional draft, which claims to know neither the times nor the users.
+    /// Returns the draft of a provisional file from `from` to `to`. Such a file declares that the times of its changes and the
+    /// cluster's users are unknown.
     pub(super) fn between(chain: ChainId, from: Position, to: Position) -> Self {
         Self {
             chain,
@@ -46,7 +48,8 @@ impl Draft {
         }
     }
 
-    /// Whether the file would record anything other than that nothing has changed.
+    /// Whether the file has something new to record: a revision, changed leases or users, or the end of a period with unknown
+    /// times. Otherwise, it would only show that nothing has changed.
     pub(super) fn has_content(&self) -> bool {
         let ends_hole = self.kind == Kind::Untimed && !self.ends_in_hole;
         self.to.revision > self.from.revision || (self.is_complete && (self.catalog.is_some() || ends_hole))
@@ -97,7 +100,8 @@ fn add(writer: &mut ChangeWriter<Vec<u8>>, event: &Event) -> io::Result<()> {
             mod_revision: kv.mod_revision.into(),
             version: kv.version.cast_unsigned(),
             lease: kv.lease.cast_unsigned(),
-            // A restore takes the time to live from the catalogs.
+            // The lease's time to live is not stored with the key. A restore takes it from the lists of leases that change files
+            // record.
             lease_ttl_s: 0,
             value: &kv.value,
         }),

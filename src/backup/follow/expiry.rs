@@ -1,11 +1,13 @@
-//! Which chains `--keep` deletes.
+//! Deletes the old backup chains that `--keep` no longer keeps.
 //!
 //! # Invariants
-//! - Chains are ordered by revision. A time can only spare a chain, because a clock may have been corrected.
-//! - Only entire chains of the same cluster are deleted, and only those before the current one, whose files
-//!   are verified first.
-//! - A chain that cannot be restored to its end does not count as kept.
-//! - A series of short chains, as after several restores, neither displaces the long ones nor grows without a limit.
+//! - Chains are ordered by revision, not by time, because a clock may have been corrected. A chain's time can save it from
+//!   deletion, but never causes its deletion.
+//! - Only entire chains are deleted, and only those of the same cluster that come before the current chain. The current chain's
+//!   files are verified first.
+//! - A chain that cannot be restored to its end does not count toward `--keep`.
+//! - A series of short chains, as after several restores, does not push out the long chains, and the number of short chains
+//!   stays limited.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -18,22 +20,26 @@ use crate::chain::{self, Chain};
 use crate::error::storage::StorageError;
 use crate::retention;
 
-/// Another copy may still be writing a chain whose last file is this recent. An idle copy writes one each minute.
+/// If a chain's last file is this recent, another instance of the command may still be writing that chain. Even for an idle
+/// cluster, an instance writes a file each minute.
 const ACTIVE_MS: u64 = 5 * 60_000;
 
-/// Recent chains that are spared, in addition to as many as `--keep`. A restore splits the time of one chain into two.
+/// Beyond the chains that `--keep` keeps, some recent chains are spared from deletion: at most `--keep` plus this many. They are
+/// needed because a restore of the cluster splits the period of one chain between two chains.
 const SPARED_EXTRA_COUNT: usize = 2;
 
 /// The number of files in a directory above which the command warns. A listing of S3 fails at twice as many.
 const FILES_WARNING_COUNT: usize = 500_000;
 
-/// Deletes chains so that `--keep` remain with the current one, which has reached `end`.
+/// Deletes old chains so that `--keep` chains remain, including the chain `current`. `end` is the position up to which that
+/// chain has been written.
 pub(super) async fn apply(job: &Job<'_>, current: ChainId, end: Position) -> Result<(), StorageError> {
     let chains = chain::list(&job.settings.directory).await?;
     let mut files: usize = chains.iter().map(|chain| chain.changes.len()).sum();
     let mut refusal = None;
     let Settings { keep, full_every, ref recipients, .. } = job.settings;
-    // A command that starts on a full store spares no recent chain, so that `--keep` alone decides.
+    // If this command has not stored a file yet, as when it starts on a full store, recent chains get no extra protection.
+    // `--keep` alone then decides what is deleted.
     let full_every = if job.has_stored.get() { full_every } else { Duration::ZERO };
     let rule =
         Rule { keep, full_every, recipients: recipients.digest(), is_sound: &|chain| job.is_sound(chain) };
@@ -75,7 +81,8 @@ pub(super) fn expired<'c>(
     end: Position,
 ) -> Vec<&'c Chain> {
     let Rule { keep: Some(keep), full_every, recipients, is_sound } = *rule else { return Vec::new() };
-    // The current chain grows during the listing, so only its files up to `end` are sure to be in it.
+    // Delete nothing unless the current chain is intact up to `end`. The chain grows while the directory is listed, so the
+    // listing may lack its later files.
     if !chains.iter().any(|chain| chain.id == current && is_sound(chain) && chain.end() >= end) {
         return Vec::new();
     }
@@ -83,7 +90,8 @@ pub(super) fn expired<'c>(
     let complete = chains.iter().rev().filter(is_older).filter(|chain| is_sound(chain));
     let mut kept = std::iter::once(current).chain(complete.map(|chain| chain.id));
     let Some(oldest_kept) = kept.nth(keep as usize - 1) else { return Vec::new() };
-    // A copy that still uploads its full backup, or has other recipients, could not move to the current chain.
+    // Keep a chain that another instance of the command still writes, if that instance cannot switch to the current chain: it is
+    // still uploading its full backup, or encrypts to other keys.
     let is_in_use = |chain: &Chain| {
         chain.changes.iter().max_by_key(|file| file.to).is_some_and(|last| {
             let is_apart = chain.base.is_none() || !chain.has_recipients(recipients);

@@ -12,12 +12,12 @@ use aspen_client::{Changes, ClientError, KvClient, Watch};
 use aspen_model::{Event, KeyRange, Revision};
 use tokio::time::{Instant, timeout_at};
 
-/// The size of the pending changes at which a file is written early. Meanwhile, further changes wait in the
-/// cluster's history.
+/// Once the changes that are not stored yet reach this size, a file is written early. Until it is stored, no more changes are
+/// received, and they wait in the cluster's history.
 const PENDING_MAX_BYTES: usize = 8 * 1024 * 1024;
 
-/// Time for the watch to deliver changes that the cluster is known to have. If none arrives, its member is probably cut
-/// off, and the watch moves to the one that answered last.
+/// Time for the watch to deliver changes that the cluster is known to have. If no change arrives, the watch's member is probably
+/// cut off from the cluster, and the watch is reopened on the member that last answered a request.
 const STALL_MIN_MS: u64 = 1_000;
 
 /// The stall timeout doubles up to this limit while nothing arrives, because one revision can delete a
@@ -57,12 +57,13 @@ impl Feed {
         self.failure.is_none() && self.bytes < PENDING_MAX_BYTES
     }
 
-    /// Receives changes until the deadline, or until it cannot take more.
+    /// Receives changes until the deadline. Returns earlier if the buffer of pending changes is full, or the watch has failed.
     pub(super) async fn gather(&mut self, deadline: Instant) {
         self.receive(Revision(u64::MAX), deadline).await;
     }
 
-    /// Receives changes while other work is awaited, so that the time of their receipt is close to that of their write.
+    /// Runs `work`, and keeps receiving changes meanwhile. The time at which a change is received then stays close to the time
+    /// at which it was written.
     pub(super) async fn during<T>(&mut self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         tokio::select! {
@@ -108,7 +109,7 @@ impl Feed {
         &self.pending
     }
 
-    /// Forgets the changes that are stored.
+    /// Drops the pending changes up to and including `revision`, because they have been stored.
     pub(super) fn release(&mut self, revision: Revision) {
         let count = self.pending.partition_point(|pending| pending.changes.revision <= revision);
         self.bytes -= self.pending.drain(..count).map(|pending| pending.bytes).sum::<usize>();

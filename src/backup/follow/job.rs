@@ -1,4 +1,5 @@
-//! What the chains of one `aspen backup --follow` share. Two are written at a time while a full backup is uploaded.
+//! The settings and state that all chains of one `aspen backup --follow` share. While the full backup of a new chain is
+//! uploaded, the old and the new chain are both being written.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -52,7 +53,7 @@ pub enum Line<'l> {
     Note(&'l str),
 }
 
-/// Why nothing more was added to a chain.
+/// Why the writing of a chain has stopped: the chain cannot be continued, or an error has occurred.
 #[derive(Debug)]
 pub(super) enum Halt {
     Ended(End),
@@ -69,12 +70,12 @@ pub(super) struct Job<'j> {
     pub(super) settings: Settings<'j>,
     /// Whether the operator has asked for a chain that has not been started yet.
     pub(super) wants_new_chain: Cell<bool>,
-    /// The chains in which the scrub has found a fault that no listing shows.
+    /// The chains in which the scrub has read a corrupt or unreadable file. A listing of the directory does not show such a fault.
     pub(super) broken: RefCell<BTreeSet<ChainId>>,
     poller: Poller,
     clock: Cell<Option<Clock>>,
     pub(super) has_stored: Cell<bool>,
-    /// When the last full backup began, and the pause after that.
+    /// When the last full backup began, and how long after that the next one may begin.
     last_full: Cell<(Instant, Duration)>,
 }
 
@@ -91,8 +92,8 @@ impl<'j> Job<'j> {
         }
     }
 
-    /// Polls the cluster. Also returns the clock as estimated from all polls so far, so that a new chain does
-    /// not rely on one reading.
+    /// Polls the cluster. Also returns an estimate of the cluster's clock that is based on all polls so far, so that a new chain
+    /// does not depend on a single clock reading.
     pub(super) async fn poll(&self, from: Revision) -> Result<(Poll, Clock), ClientError> {
         let poll = Box::pin(self.poller.take(self.settings.client, from)).await?;
         let mut clock = self.clock.get().unwrap_or(Clock::new(poll.reading));
@@ -107,8 +108,8 @@ impl<'j> Job<'j> {
         Ok((poll, clock))
     }
 
-    /// Waits until the next full backup may begin. Each one loads a member, so a store in which every chain
-    /// breaks must not cause one after another.
+    /// Waits until the next full backup may begin. Each full backup puts load on a member. Without this pause, a store that
+    /// breaks every chain would cause one full backup after another.
     pub(super) async fn throttle_full_backups(&self) {
         let (began, pause) = self.last_full.get();
         sleep_until(began + pause.min(self.settings.full_every)).await;
@@ -130,9 +131,9 @@ impl<'j> Job<'j> {
         Ok(file)
     }
 
-    /// Whether the command retries after this error. Credentials are read only once, so a refusal of them is
-    /// permanent. Once a file was stored, the arguments are known to be right, and any other failure of the
-    /// store is an outage.
+    /// Whether the command retries after this error, instead of exiting. A refusal of the credentials is permanent, because they
+    /// are read only once. Any other failure of the store counts as a temporary outage once a file has been stored, because that
+    /// proves the arguments right.
     pub(super) fn outlasts(&self, error: &Error) -> bool {
         match error {
             Error::Client(error @ ClientError::OtherCluster { .. }) => error.is_outage(),

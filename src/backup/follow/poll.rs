@@ -13,11 +13,12 @@ use tokio::time::Instant;
 
 use super::clock::Reading;
 
-/// A catalog with the checksum by which the cluster knows it.
+/// A catalog (all leases, users, roles and clients), and its checksum. The next poll sends the checksum, so that the cluster
+/// need not send an unchanged catalog again.
 pub(super) type Catalog = (u32, Rc<BackupCatalog>);
 
-/// The results of linearizable reads, made in the order of the fields. `revision` includes every write that
-/// was acknowledged before `reading`.
+/// The results of one poll of the cluster. They come from linearizable reads, made in the order of the fields. So `revision`
+/// includes every write that was acknowledged before the clock time in `reading`.
 pub(super) struct Poll {
     pub(super) reading: Reading,
     pub(super) revision: Revision,
@@ -25,7 +26,8 @@ pub(super) struct Poll {
     pub(super) times: Option<RevisionTimesForm>,
     /// The leases, users, roles and clients. A node of release 0.1.2 serves no catalog.
     pub(super) catalog: Option<Catalog>,
-    /// The count of changes to users, roles and clients. Unlike the catalog, it shows a change that was undone.
+    /// How often users, roles and clients have been changed. Unlike a comparison of catalogs, this count also reveals a change
+    /// that was undone again.
     pub(super) users: u64,
 }
 
@@ -36,8 +38,9 @@ impl Poll {
         self.times.as_ref()?.time_ms(revision)
     }
 
-    /// Returns the last revision that the reply covers. A truncated reply with a single span sets no limit,
-    /// because that span may have only revisions that are already stored.
+    /// Returns the last revision for which this poll has the time. That is the cluster's revision, unless the list of times was
+    /// truncated. A truncated list with only one span of revisions is not treated as a limit, because that span may hold only
+    /// revisions that are already stored.
     pub(super) fn reach(&self) -> Revision {
         let cut = self
             .times
@@ -56,7 +59,7 @@ pub(super) struct Poller {
 }
 
 impl Poller {
-    /// Asks for the times of the revisions from `from` on.
+    /// Polls the cluster once. Times are requested only for the revision `from` and later ones.
     pub(super) async fn take(&self, client: &KvClient, from: Revision) -> Result<Poll, ClientError> {
         let sent = Instant::now();
         let last = Revision(i64::MAX.cast_unsigned());
@@ -72,8 +75,9 @@ impl Poller {
         }
         let catalog = self.catalog(client).await?;
         let users = match client.auth_revision().await {
-            // A node of release 0.1.3 serves the count only to root, so use a checksum of the users instead.
-            // If the caller lacks the permissions for a chain, the watch reports that.
+            // A node of release 0.1.3 tells only root how often the users have changed, so use a checksum of the users in place
+            // of that count. If the refusal instead means that the caller may not back up the cluster at all, the watch will
+            // report that.
             Err(ClientError::NotUnderstood { status: 400 | 401 | 403, .. }) => {
                 let mut users =
                     catalog.as_ref().map(|(_, all)| BackupCatalog::clone(all)).unwrap_or_default();

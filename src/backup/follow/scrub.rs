@@ -19,15 +19,16 @@ use crate::chain::mark::{Kind, Sum};
 use crate::chain::{self, Chain, ChangeFile};
 use crate::error::storage::{Failure, StorageError};
 
-/// Shortest pause between two listings. It grows by a millisecond for each file, because S3 charges for each
-/// thousand listed files.
+/// Shortest pause between two listings of the chain's files. The pause grows by a millisecond for each file in the chain,
+/// because S3 charges for each thousand listed files.
 const LIST_PAUSE_MIN_MS: u64 = 10_000;
 
-/// Longest pause between two listings. Including the confirmation and the listings themselves, a fault is
-/// found within a minute.
+/// Longest pause between two listings of the chain's files. A fault is then found within a minute, including the time for the
+/// listings and for the second listing that confirms the fault.
 const LIST_PAUSE_MAX_MS: u64 = 40_000;
 
-/// Time after which a second listing must show a fault too. Some stores list a new object with a delay.
+/// Pause before a second listing, which must confirm a fault that the first listing has shown. Some stores list a new object
+/// only after a delay.
 const CONFIRM_PAUSE_MS: u64 = 3_000;
 
 /// The rate at which files are read.
@@ -36,7 +37,8 @@ const READ_BYTES_PER_S: f64 = 4.0 * 1024.0 * 1024.0;
 /// Pause after each file.
 const FILE_PAUSE_MS: u64 = 100;
 
-/// The pause before a pass is this many times as long as the last pass, within limits, because downloads can cost money.
+/// After a pass that reads all of the chain's files, the scrub waits this many times as long as the pass took, within the limits
+/// below. The pause is long because downloads can cost money.
 const PASS_PAUSE_FACTOR: u32 = 50;
 const PASS_PAUSE_MIN: Duration = Duration::from_secs(15);
 const PASS_PAUSE_MAX: Duration = Duration::from_secs(12 * 3_600);
@@ -77,8 +79,8 @@ async fn keep_listing(job: &Job<'_>, id: ChainId, end: &Cell<Position>) -> Break
     }
 }
 
-/// Whether the store has archived the full backup, so that it cannot be read. A lifecycle rule archives it
-/// first, because it is the oldest file.
+/// Whether the store has archived the chain's full backup, so that it cannot be read. Only this file is checked, because it is
+/// the oldest, and so a lifecycle rule archives it first.
 pub(super) async fn is_archived(job: &Job<'_>, id: ChainId) -> bool {
     job.base(id).exists().await.is_err_and(|error| error.failure().is_some_and(Failure::is_archived))
 }
@@ -113,7 +115,7 @@ async fn keep_reading(job: &Job<'_>, id: ChainId) -> Break {
     }
 }
 
-/// Reads all files of a chain at full speed.
+/// Whether all files of a chain can be read and match their checksums. It reads them without the scrub's rate limit.
 pub(super) async fn is_readable(job: &Job<'_>, chain: &Chain) -> Result<bool, StorageError> {
     for file in &chain.changes {
         if Box::pin(verify(job, chain, file, f64::INFINITY)).await?.is_some() {
@@ -123,7 +125,8 @@ pub(super) async fn is_readable(job: &Job<'_>, chain: &Chain) -> Result<bool, St
     Ok(!is_archived(job, chain.id).await)
 }
 
-/// Reads the file that a mark describes, and records a fault.
+/// Reads a change file, and compares it with the size and checksum in its name. If `file` is the chain's seal, the full backup
+/// is read instead, because the seal's name describes that backup. A fault is returned, and the chain is recorded as broken.
 async fn verify(
     job: &Job<'_>,
     chain: &Chain,
@@ -147,7 +150,8 @@ async fn verify(
         (Ok(()), _) if file.mark.allows(sum) => return Ok(None),
         (Ok(()), _) => End::Corrupt(name),
         (Err(error), _) if error.failure().is_some_and(Failure::is_archived) => End::Archived,
-        // Stores and file systems with checksums report corruption as an error of that file alone.
+        // A store or file system that has its own checksums reports corruption as an internal error of one file. So count the
+        // file as corrupt if another file, the seal, can be read, and this file then fails again.
         (Err(error), Some(seal)) if is_internal(&error) => {
             seal.read(async |_: &[u8]| {}).await?;
             if !stored.read(async |_: &[u8]| {}).await.is_err_and(|error| is_internal(&error)) {
@@ -158,8 +162,8 @@ async fn verify(
         (Err(error), _) => return Err(error),
     };
     job.broken.borrow_mut().insert(chain.id);
-    // Delete the seal, which no restore needs. Other copies of the command and later starts then see the
-    // fault too, even in a full store.
+    // Mark the chain as broken by deleting its seal, a file that no restore needs. Other instances and later runs of the command
+    // then see the fault too. Unlike writing a file, this works even if the store is full.
     if let Some(seal) = seal {
         seal.delete().await.ok();
     }

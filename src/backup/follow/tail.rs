@@ -1,12 +1,13 @@
-//! Decides what is added to the end of a chain. It opens no socket or file, and reads no clock.
+//! Decides what the next change file of a backup chain contains. It opens no socket or file, and reads no clock.
 //!
 //! # Invariants
-//! - From cluster version 4 on, a revision has its time from the log, or is in a file that is marked as untimed.
-//! - A file ends at a reading of the clock only if that reading is trusted, and the file has all changes up
-//!   to it.
-//! - Users are known at a position only if a poll before it and a poll after it have found the same users.
-//! - The end moves only once a file is stored, so an upload can fail anywhere. If its file appears nevertheless, the next
-//!   one overlaps it.
+//! - From cluster version 4 on, each revision is stored with its time from the cluster's log, or else in a file that is marked
+//!   as having no times.
+//! - A file takes its end time from a reading of the cluster's clock only if that reading is trusted, and the file has all
+//!   changes up to that time.
+//! - The users count as known at a position only if the polls of the cluster before and after that position have found the same users.
+//! - The chain's end advances only once a file is stored, so an upload may fail at any point. If the file of a failed upload
+//!   appears nevertheless, the next file overlaps it.
 
 use std::collections::VecDeque;
 use std::io;
@@ -23,11 +24,12 @@ use super::poll::Poll;
 use crate::chain::mark::{Kind, USERS_MODULUS, Users, Witness};
 use crate::chain::{Chain, ChangeFile};
 
-/// How far a chain may be ahead of the cluster's clock. Its times cannot go back, so it has a hole for that long.
+/// How far a chain's end time may be ahead of the cluster's clock before the chain is ended. The times in a chain cannot go
+/// back, so the period until the clock catches up cannot be restored by time.
 const AHEAD_MAX_MS: u64 = 30_000;
 
-/// How far a revision's time may be before the end of the chain. The leader records the start of the second
-/// in which it proposes a write, and commits the write later.
+/// How much earlier than the chain's end time a new revision's time may be, and still be believed. It can be earlier because the
+/// leader dates a write with the start of the second in which it proposes the write, and commits it later.
 const EARLY_MAX_MS: u64 = 6_000;
 
 /// Why a chain cannot be continued.
@@ -56,21 +58,23 @@ pub(super) struct Tail {
     pub(super) end: Position,
     pub(super) clock: Clock,
     witness: Option<Witness>,
-    /// Whether the end's revision may have been written after the end's time.
+    /// Whether the time of the chain's last revision is unknown, so that the revision may have been written after the time in `end`.
     is_in_hole: bool,
-    /// Revisions up to this one count as untimed. The clock may have been behind, and the log's times do not
-    /// advance then.
+    /// The times that the cluster reports for revisions up to this one are ignored. The cluster's clock may have been behind
+    /// when they were written, and the times in the log do not advance while it is behind.
     untimed_through: Revision,
-    /// The digest of the users, if they have not changed since the end.
+    /// The digest of the users at the chain's end. It is `None` if they are unknown, or have changed since then.
     users: Option<u64>,
     /// The counts of user changes that the last two polls returned, the newer one first.
     polled_users: [Option<u64>; 2],
-    /// The checksum of the catalog that is stored with those users.
+    /// The checksum of the last catalog (leases, users and roles) that was stored in the chain. An unchanged catalog is not
+    /// stored again. It is cleared when the users change.
     checksum: Option<u32>,
 }
 
 impl Tail {
-    /// The end of a new chain, whose full backup was made after a poll had found `users`.
+    /// Creates the tail of a new chain. `users` is the cluster's count of user changes, from a poll before the chain's full
+    /// backup was made.
     pub(super) fn new(id: ChainId, clock: Clock, users: u64) -> Self {
         Self {
             id,
@@ -85,7 +89,8 @@ impl Tail {
         }
     }
 
-    /// The end of a stored chain. A poll has just found `users`.
+    /// Creates the tail of a stored chain, or returns why the chain cannot be continued. `users` is the cluster's count of user
+    /// changes, from a poll that was just made.
     pub(super) fn resume(chain: &Chain, recipients: u64, clock: Clock, users: u64) -> Result<Self, End> {
         if !chain.is_intact() {
             return Err(End::Incomplete);
@@ -108,7 +113,8 @@ impl Tail {
         self.witness.map_or(self.end.revision, |witness| witness.revision)
     }
 
-    /// Checks that a poll continues this chain. The watch had reached `seen` before it.
+    /// Records a poll's clock reading and users. Fails if the chain cannot be continued, because the cluster was rolled back or
+    /// its clock is far behind the chain. `seen` is the revision that the watch had reached before the poll.
     pub(super) fn observe(&mut self, poll: &Poll, seen: Revision) -> Result<(), End> {
         let is_contradicted = |own: Witness| witness(poll, own.revision).is_some_and(|other| other != own);
         if poll.revision < seen || self.witness.is_some_and(is_contradicted) {
@@ -137,14 +143,16 @@ impl Tail {
         self.polled_users[0] != self.polled_users[1]
     }
 
-    /// The next file after an observed poll. `pending` has all changes from the end up to `seen`.
+    /// Plans the next change file. `poll` must already have been passed to `observe`. `pending` has all changes from the chain's
+    /// end up to the revision `seen`.
     pub(super) fn draft(&self, poll: &Poll, pending: &VecDeque<Pending>, seen: Revision) -> Draft {
         let limit = seen.min(poll.reach()).max(self.end.revision);
         let available = pending.iter().take_while(|it| it.changes.revision <= limit);
         let mut times: Vec<_> = available.map(|it| self.time_ms(poll, it)).collect();
         let is_hole = self.is_in_hole || times.first() == Some(&None);
-        // A file is either timed or untimed. An untimed file ends with the first revision that has a time. A
-        // timed file ends before the first revision that has none.
+        // Find where the file must end, because a file either records the times of all its changes, or is marked as untimed. An
+        // untimed file ends with the first revision whose time is known. A timed file ends before the first revision whose time
+        // is unknown.
         let turn = times.iter().position(|time| time.is_some() == is_hole);
         let count = turn.map_or(times.len(), |turn| turn + usize::from(is_hole));
         let revision = if turn.is_some() { pending[count - 1].changes.revision } else { limit };
@@ -152,7 +160,8 @@ impl Tail {
         let is_complete = turn.is_none() && revision >= poll.revision;
         let is_dated = is_complete && self.clock.is_certain();
         let reading_ms = match is_hole {
-            // The poll's revision can have been written after its reading.
+            // The poll's revision may have been written after the member read its clock. So use the latest time at which the
+            // reply can have arrived, rounded up to a second.
             true => self.clock.ms_at(poll.reading.received).next_multiple_of(SECOND_MS),
             false => poll.reading.ms,
         };
@@ -180,13 +189,13 @@ impl Tail {
         Draft { times_ms, ..Draft::between(self.id, self.end, Position { revision: seen, time_ms }) }
     }
 
-    /// Moves the end past the file of [`Self::draft`].
+    /// Advances the chain's end to the end of `file`. Called once the file that [`Self::draft`] has planned is stored.
     pub(super) fn stored(&mut self, draft: &Draft, file: &ChangeFile) {
         assert!(file.from == self.end && file.is_final(), "a chain is continued from its end");
         (self.end, self.witness, self.is_in_hole) = (file.to, draft.witness, draft.ends_in_hole);
         self.users = draft.users.digest;
-        // The catalog counts as stored only if the file has a user digest, because a reader takes users only
-        // from such a file.
+        // Remember the catalog (leases, users and roles) as stored only if the file's name has a digest of the users. A reader
+        // does not take the users from any other file.
         if let (Some((checksum, _)), Some(_)) = (&draft.catalog, self.users) {
             self.checksum = Some(*checksum);
         }
@@ -196,7 +205,7 @@ impl Tail {
         if poll.times.is_none() {
             return self.clock.is_certain().then(|| self.clock.ms_at(pending.received));
         }
-        // After a clock was ahead, the log goes on recording that future time.
+        // Reject a time that is in the future. If a clock was once ahead, the cluster's log goes on recording that future time.
         let latest_ms = self.clock.ms_at(poll.reading.received).saturating_add(SKEW_MAX_MS);
         let possible_ms = self.end.time_ms.saturating_sub(EARLY_MAX_MS)..=latest_ms;
         let revision = pending.changes.revision;

@@ -1,7 +1,7 @@
-//! Writes one chain in rounds, as [`Tail`] decides.
+//! Writes one backup chain in rounds. [`Tail`] decides what each file contains.
 //!
-//! A round gathers changes, polls the cluster, receives the changes up to the poll's revision, and stores them. It can fail
-//! or be cancelled anywhere.
+//! A round gathers changes from a watch, polls the cluster for its current revision, receives the remaining changes up to that
+//! revision, and stores them. A round may fail or be cancelled at any point.
 
 use std::cell::Cell;
 use std::pin::pin;
@@ -19,20 +19,22 @@ use super::tail::{End, Tail};
 use crate::chain::ChangeFile;
 use crate::chain::mark::Kind;
 
-/// Time between two polls. A change should be stored within ten seconds, and this leaves most of them for a
-/// failover and an upload.
+/// Time between two polls of the cluster. A change should be stored within ten seconds, and this interval leaves most of that
+/// time for a failover and an upload.
 const ROUND_MS: u64 = 3_000;
 
-/// Time after which the changes are stored without the poll's reply. The cluster may never answer again.
+/// How long the writer waits for the reply to a poll before it stores the changes that it has in a provisional file. The cluster
+/// may never answer again.
 const POLL_WAIT_MS: u64 = 4_000;
 
-/// Time after a complete round during which changes may be stored without a poll. Later, the watch may have
-/// reconnected to a cluster that was rolled back.
+/// For this long after a successful poll has been fully stored, changes from the watch may be stored even if the next poll
+/// fails. After that, the watch may have reconnected to a cluster that was rolled back.
 const FRESH_MS: u64 = 10_000;
 
 const _: () = assert!(ROUND_MS + POLL_WAIT_MS < FRESH_MS);
 
-/// Time after which an idle cluster gets a file without changes, which proves that there were none.
+/// If the cluster has no changes for this long, the writer stores a file without changes. That file proves that nothing changed
+/// during its period.
 const IDLE_MAX_MS: u64 = 60_000;
 
 /// Pause after a round that failed, or that found changed users.
@@ -43,11 +45,11 @@ const CLOSE_TIMEOUT_MS: u64 = 5_000;
 
 pub(super) struct Writer {
     pub(super) tail: Tail,
-    /// The tail's end, for the scrub that runs beside the rounds.
+    /// A shared copy of `tail.end`. The scrub reads it to verify the stored files while this writer runs.
     pub(super) end: Rc<Cell<Position>>,
-    /// False while the full backup is uploaded.
+    /// Whether the chain's full backup is stored. It is false while that backup is being uploaded.
     pub(super) has_base: bool,
-    /// Whether this chain is written only until a new chain can be restored.
+    /// Whether a new chain must be started at once. This chain is then written only until the new one can be restored.
     pub(super) is_to_be_replaced: bool,
     feed: Feed,
     /// Until when changes may be stored without a poll.
@@ -56,7 +58,8 @@ pub(super) struct Writer {
     due: Instant,
     /// When a file is written even without changes.
     file_due: Instant,
-    /// When the chain last had all changes. It is cleared when that time is reported to the cluster.
+    /// The last instant at which the chain was known to have all of the cluster's changes. It is cleared when it is reported to
+    /// the cluster.
     complete_at: Option<Instant>,
     last_kind: Kind,
 }
@@ -115,7 +118,7 @@ impl Writer {
         let mut reported = None;
         loop {
             match Box::pin(self.round(job)).await {
-                // The caller may be able to free some space.
+                // Retry temporary errors, but return the error of a full store, because the caller may be able to free some space.
                 Err(Halt::Failed(error)) if job.outlasts(&error) && !error.is_full() => {
                     let code = Some(error.body().code);
                     if reported != code {
@@ -138,14 +141,15 @@ impl Writer {
 
     async fn round(&mut self, job: &Job<'_>) -> Result<(), Halt> {
         self.feed.gather(self.due).await;
-        // A round that fails or stays behind is followed by the next one at once.
+        // If this round fails, or does not store all changes, the next round starts at once.
         self.due = Instant::now();
         let seen = self.feed.seen();
         let mut poll = self.poll(job).await?;
         self.tail.observe(&poll, seen).map_err(Halt::Ended)?;
         self.feed.reach(poll.reach()).await;
         if self.feed.failure.is_some() {
-            // If a restore has ended the watch, the catalog is that of the restored cluster.
+            // The watch may have ended because the cluster was restored from a backup. The polled leases and users would then be
+            // those of the restored cluster, so they must not be stored.
             poll.catalog = None;
         }
         if self.append(job, &poll).await? {
@@ -162,14 +166,15 @@ impl Writer {
         }
     }
 
-    /// Reports the last round, and polls for the next one.
+    /// Reports to the cluster how up to date the chain was after the last round, and then polls the cluster. If the poll fails
+    /// or is slow, the changes received so far may be stored in a provisional file.
     async fn poll(&mut self, job: &Job<'_>) -> Result<Poll, Halt> {
         let complete_at = self.complete_at.take();
         let from = self.tail.first_to_poll();
         let mut asking = pin!(async {
             if let Some(complete_at) = complete_at {
-                // The report's short timeout also moves the client away from a member that hangs. If a
-                // failure lasts, the poll returns it.
+                // Ignore a failure of the report: if it lasts, the poll below returns it. The report has a short timeout, which
+                // also makes the client switch away from a member that hangs.
                 job.settings.client.report_backup_chain(complete_at.elapsed()).await.ok();
             }
             job.poll(from).await
@@ -192,7 +197,7 @@ impl Writer {
         Ok(poll)
     }
 
-    /// Stores the changes that have arrived, and returns whether those are all that the poll knows of.
+    /// Stores the changes that the watch has delivered. Returns whether the chain now reaches the poll's revision.
     async fn append(&mut self, job: &Job<'_>, poll: &Poll) -> Result<bool, Halt> {
         let is_due = Instant::now() >= self.file_due;
         loop {

@@ -52,8 +52,8 @@ impl Download {
         Ok(())
     }
 
-    /// Starts the download thread. No other runtime may have used the object's connections, because the
-    /// caller's runtime is blocked during reads and could not drive them.
+    /// Starts the download on a new thread, with its own runtime. `object` must have no connections that another runtime has
+    /// opened: the caller's runtime is blocked while it reads the download, and could not drive them.
     pub fn start(object: Object) -> io::Result<Self> {
         let (sender, chunks) = mpsc::sync_channel(CHUNKS_AHEAD_MAX_COUNT);
         thread::Builder::new().name("download".to_owned()).spawn(move || {
@@ -66,7 +66,7 @@ impl Download {
                     break;
                 }
             }
-            // A drop would wait for DNS lookups that have timed out.
+            // Do not drop the runtime, because that would wait for DNS lookups that have timed out.
             runtime.shutdown_background();
         })?;
         Ok(Self { chunks, chunk: Bytes::new() })
@@ -93,7 +93,7 @@ impl Read for Download {
 /// The side of a download that sends requests.
 struct Stream {
     object: Object,
-    /// Each attempt takes the state out of the cell, and puts it back when it ends.
+    /// The progress of the download. Each attempt to fetch a chunk takes it out of the cell, and puts it back when the attempt ends.
     state: Cell<State>,
 }
 
@@ -112,7 +112,7 @@ impl State {
 }
 
 impl Stream {
-    /// The next chunk, or `None` at the object's end. Each chunk has the full time for retries.
+    /// Returns the next chunk, or `None` at the object's end. The time limit for retries starts again for each chunk.
     async fn next(&self) -> Result<Option<Bytes>, StorageError> {
         let attempt = || async {
             let mut state = self.state.take();

@@ -1,4 +1,4 @@
-//! One key in a bucket, and the requests about it that fit into memory.
+//! Addresses one key in an S3 bucket, and sends those requests for it whose bodies fit into memory.
 //!
 //! # Invariants
 //! Each attempt has a timeout and a fresh signature, and a request is retried for a limited time.
@@ -86,7 +86,7 @@ impl Object {
         response::success(Box::pin(self.store.route.send(request)).await?).await
     }
 
-    /// Repeats an attempt while its failure is transient. `verb` says what it does to this object.
+    /// Repeats `attempt` while its failure is transient. `verb` describes the operation on this object, for the error message.
     pub(super) async fn retry<T, F: Future<Output = Result<T, Failure>>>(
         &self,
         verb: &str,

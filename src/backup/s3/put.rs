@@ -11,11 +11,11 @@ use super::object::Object;
 use super::retry::Activity;
 use crate::error::storage::StorageError;
 
-/// Timeout of the first attempt, in addition to the time for the transfer. It is short, because a chain falls
-/// behind while a request hangs. Each further attempt gets this much more.
+/// Timeout of the first attempt, in addition to the time for the transfer. It is short, because a backup chain falls behind the
+/// cluster while a request hangs. The timeout grows by the same amount with each further attempt.
 const ATTEMPT_TIMEOUT_S: u64 = 4;
 
-/// The slowest transfer that an attempt waits for.
+/// The slowest transfer rate that an attempt's timeout allows for.
 const RATE_MIN_BYTES_PER_S: u64 = 64 * 1024;
 
 const CONTENT_MD5: &str = "content-md5";

@@ -28,7 +28,8 @@ pub(super) async fn success(response: Response) -> Result<Response, Failure> {
     if status.is_success() {
         return Ok(response);
     }
-    // Amazon also sends the header with errors that have nothing to do with the region.
+    // Report the bucket's region only for the statuses that a wrong region causes. Amazon also sends this header with unrelated
+    // errors.
     let region = header(&response, BUCKET_REGION).filter(|_| matches!(status.as_u16(), 301 | 307 | 400));
     let region = region.map(shortened);
     let mut failure = refusal(status, &String::from_utf8_lossy(&body(response).await.unwrap_or_default()));
@@ -42,7 +43,7 @@ fn shortened(text: &str) -> String {
     text.chars().filter(|c| !c.is_control()).take(MESSAGE_MAX_CHARS).collect()
 }
 
-/// A failure of the connection. It leaves out the URL, whose signature grants access.
+/// Converts a connection error into a `Failure`. The message leaves out the request's URL, because the signature in it grants access.
 pub(super) fn network(error: reqwest::Error) -> Failure {
     let error = error.without_url();
     let causes = std::iter::successors(Some(&error as &dyn Error), |error| (*error).source());
@@ -71,7 +72,8 @@ async fn collect(mut response: Response, on_chunk: impl Fn()) -> Result<Vec<u8>,
     Ok(bytes)
 }
 
-/// An XML response with the root element `root`. A store may report an error after it has sent status 200.
+/// Reads an XML response whose root element must be `root`. The body must be checked, because a store may report an error in it
+/// after it has sent status 200.
 pub(super) async fn document(response: Response, root: &str) -> Result<String, Failure> {
     slow_document(response, root, || {}).await
 }
@@ -96,7 +98,8 @@ pub(super) async fn slow_document(
     })
 }
 
-/// The element `root` in Amazon's namespace, which `rusty_s3` requires. Some stores use another one, or none.
+/// Returns the XML element `root` of `text`, with its namespace replaced by Amazon's. `rusty_s3` requires that namespace, but
+/// some stores use another one, or none.
 fn with_namespace(text: &str, root: &str) -> Option<String> {
     let (_, content) = text.split_once(&format!("<{root}"))?.1.split_once('>')?;
     Some(format!("<{root} xmlns=\"{NAMESPACE}\">{content}"))

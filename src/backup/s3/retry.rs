@@ -1,8 +1,8 @@
-//! Repeats a request to a store, and limits its time.
+//! Retries requests to an S3 store, and limits how long each may take.
 //!
 //! # Invariants
-//! - The limit covers all that an attempt waits for: DNS, a proxy, TLS and the response.
-//! - A large body gets time for its transfer on top, so a short `--timeout` does not rule out a slow link.
+//! - The time limit covers everything that an attempt waits for: DNS, a proxy, TLS and the response.
+//! - A request with a large body gets extra time for the transfer, so that a short `--timeout` still works on a slow link.
 
 use std::pin::pin;
 use std::sync::Mutex;
@@ -12,25 +12,27 @@ use tokio::time::Instant;
 
 use crate::error::storage::Failure;
 
-/// Time after the first failure in which further attempts begin, unless `--timeout` is given.
+/// How long after a request's first failure it may still be retried, unless `--timeout` is given.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Time for which a request waits for the store, unless `--timeout` is given. It covers two attempts to complete an upload.
 const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The shortest stall timeout. It lets a request try the proxy, and then a direct connection.
+/// The shortest time for which a request waits for the store, even if `--timeout` is shorter. It is enough to try the proxy, and
+/// then a direct connection.
 const STALL_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
 /// Time to open a connection, including its DNS lookup and its TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Pause after the first attempt. It doubles up to the longest.
+/// Pause after the first failed attempt. It doubles with each further failure, up to `BACKOFF_MAX`.
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
 
 /// Longest pause between two attempts.
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
-/// The slowest supported rate of one request. Two parts share the rate that a large backup needs.
+/// The slowest upload rate of one request that the timeouts allow for. It is half of the rate that a large backup needs, because
+/// two parts are uploaded at a time.
 const RATE_MIN_BYTES_PER_S: f64 = 256.0 * 1024.0;
 
 /// The limits that follow from `--timeout`.
@@ -42,8 +44,8 @@ impl Limits {
         self.0.map_or(STALL_TIMEOUT, |timeout| timeout.max(STALL_TIMEOUT_MIN))
     }
 
-    /// Returns the connect timeout. Two attempts to connect fit into the stall timeout, so that the error can
-    /// name the cause for both the proxy and the direct connection.
+    /// Returns the timeout for opening a connection. It is less than half of the request's own timeout. Both the proxy and the
+    /// direct connection can thus fail in time for the error to name both causes.
     pub(super) fn connect(self) -> Duration {
         CONNECT_TIMEOUT.min(self.stall() / 5 * 2)
     }

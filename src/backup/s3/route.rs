@@ -72,7 +72,8 @@ impl Route {
             Err(error) if error.is_connect() => network(error),
             result => return result.map_err(network),
         };
-        // The store may be reachable only through the proxy, so the retry tries the proxy again.
+        // The direct connection has failed too. The store may be reachable only through the proxy, so let the next attempt try
+        // the proxy again.
         if let Health::Dead { until, .. } = &mut *self.health.lock().await {
             *until = Instant::now();
         }
@@ -88,7 +89,8 @@ impl Route {
             Ok(response) if response.status() == StatusCode::PROXY_AUTHENTICATION_REQUIRED => {
                 Err(refused(response.status()))
             }
-            // reqwest does not report the status with which a tunnel was refused, so a probe fetches it.
+            // reqwest does not report the HTTP status with which the proxy refused a tunnel, so send the proxy a separate
+            // request to learn it.
             Err(error) if error.is_connect() => Err(match self.probe(proxy, &store).await {
                 Ok(Some(status)) if !status.is_success() && store.scheme() == "https" => refused(status),
                 _ => Failure::Network(format!("it is not reachable through {proxy} ({})", network(error))),
@@ -120,7 +122,8 @@ impl Route {
         Some(reason)
     }
 
-    /// The proxy's status, or why it is dead. A proxy that fails TLS is alive, but has no status.
+    /// Tests the proxy. Returns the HTTP status of its answer, or `Err` with the reason if the proxy is dead. A TLS error
+    /// returns `Ok(None)`: the proxy is alive, but has sent no status.
     async fn probe(&self, proxy: &Proxy, store: &Url) -> Result<Option<StatusCode>, String> {
         match tokio::time::timeout(self.connect_timeout, probe_proxy(proxy, self.tls.clone(), store)).await {
             Ok(Err(error)) if error.get_ref().is_some_and(|cause| cause.is::<rustls::Error>()) => Ok(None),

@@ -23,7 +23,7 @@ const KEY: &str = "AWS_ACCESS_KEY_ID";
 const SECRET: &str = "AWS_SECRET_ACCESS_KEY";
 const TOKEN: &str = "AWS_SESSION_TOKEN";
 
-/// The variables of this process. An empty one counts as unset.
+/// Returns an environment variable of this process. An empty variable counts as unset.
 pub fn of_process(name: &str) -> Option<String> {
     std::env::var(name).ok().map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
 }
@@ -43,7 +43,8 @@ pub(super) fn bucket(name: &str, args: &S3Settings, variable: Variables<'_>) -> 
         }
         (None, Some(region)) => {
             let country = if region.starts_with("cn-") { ".cn" } else { "" };
-            // Amazon's certificate does not cover a bucket with a dot in its name.
+            // Check whether the bucket's name can be part of the host name. A name with a dot cannot, because Amazon's TLS
+            // certificate would not cover that host.
             let is_host_name = name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
             (format!("https://s3.{region}.amazonaws.com{country}"), is_host_name)
         }
@@ -145,14 +146,14 @@ pub(super) fn route(
     let tls = ClientConfig::builder_with_provider(provider());
     let tls = tls.with_safe_default_protocol_versions().expect("ring supports the default versions");
     let mut tls = tls.dangerous().with_custom_certificate_verifier(Arc::new(ca_file)).with_no_client_auth();
-    // A resumed session would outlive the expiry of the store's certificate.
+    // Disable TLS session resumption, because a resumed session would still work after the store's certificate has expired.
     tls.resumption = Resumption::disabled();
     let builder = || {
         Client::builder()
             .tls_backend_preconfigured(tls.clone())
             .user_agent(concat!("aspen/", env!("CARGO_PKG_VERSION")))
             .connect_timeout(Limits(args.timeout).connect())
-            // A signature is valid for one host, and the backup goes to no other.
+            // Follow no redirects: a signature is valid for only one host, and the backup must not be sent to any other host.
             .redirect(redirect::Policy::none())
     };
     Route::new(bucket.base_url(), Limits(args.timeout).connect(), &tls, builder, variable)

@@ -32,24 +32,25 @@ const PART_BYTES: usize = 8 * 1024 * 1024;
 /// The most parts of one upload that S3 allows.
 const PARTS_MAX_COUNT: u16 = 10_000;
 
-/// Parts in flight. The second one uses the link while the store commits the first.
+/// The most parts that are sent at a time. With two, the second part uses the link while the store commits the first.
 const PARTS_SENDING_MAX_COUNT: usize = 2;
 
-/// The most parts that are in flight or waiting. At the low rate, the queue takes two minutes without
-/// progress to fill.
+/// The most parts that are in flight or waiting. If the store makes no progress, bytes that arrive at `LOW_RATE_BYTES_PER_S`
+/// fill this queue in about two minutes.
 const PARTS_QUEUED_MAX_COUNT: usize = 10;
 
-/// The rate at which bytes are taken while parts are waiting. It drains enough of the sockets' buffers that the node can
-/// send its next chunk in time.
+/// The rate at which the upload still accepts the backup's bytes while parts are waiting to be sent. It drains the socket
+/// buffers fast enough for the node to send its next chunk before the node's timeout ends the backup.
 const LOW_RATE_BYTES_PER_S: f64 = 512.0 * 1024.0;
 
 /// Time for one attempt to send a part, or to complete the upload, which can take a store minutes.
 const PART_TIMEOUT_MS: u64 = 300_000;
 
-/// Time to abort an upload. The store may be the reason for the abort.
+/// Timeout for aborting an upload. It is short, because the upload may be aborted precisely because the store does not answer.
 const ABORT_TIMEOUT_MS: u64 = 5_000;
 
-/// Bytes at the end of the object that are read back. They hold the backup's checksum, or its last authentication tag.
+/// How many bytes at the end of the object are read back to verify the upload. They hold the backup's checksum or, if it is
+/// encrypted, its last authentication tag.
 const TAIL_BYTES: usize = 64;
 
 const CONTENT_MD5: &str = "content-md5";
@@ -71,7 +72,8 @@ pub struct Upload {
 /// What the tasks of the parts share.
 struct Shared {
     object: Object,
-    /// The first part creates the upload, so that the node does not wait for that.
+    /// The ID of the multipart upload. The task that sends the first part creates the upload, so that the node which sends the
+    /// backup does not wait for that request.
     id: OnceCell<String>,
     sending: Semaphore,
 }
@@ -167,7 +169,7 @@ impl Upload {
                 }
                 verified
             }
-            // An attempt whose response was lost may have completed it.
+            // An earlier attempt may have completed the upload, although its response was lost. So check whether the object is there.
             Err(error) if error.failure().is_some_and(|it| it.is_absent() || it.is_transient()) => {
                 self.verify().await.or(Err(error))
             }
@@ -184,7 +186,7 @@ impl Upload {
         let attempt = || async {
             let response =
                 match object.send(object.request(&action).header(RANGE, format!("bytes={start}-"))).await {
-                    // A cache or a replica may lag.
+                    // The new object may not be visible yet, because a cache or a replica of the store may lag.
                     Err(failure) if failure.is_absent() => return Err(Failure::NotVisible),
                     Err(Failure::Refused { status: 416, .. }) => return Ok(false),
                     response => response?,

@@ -45,7 +45,8 @@ impl Converted {
         }
     }
 
-    /// The backup, at its start. The handles share their position, so only the newest may be read.
+    /// Returns a handle to the converted backup, positioned at its start. All handles share one file position, so only the
+    /// newest handle may be read.
     pub fn open(&self) -> io::Result<File> {
         let mut backup = self.backup.try_clone()?;
         backup.rewind()?;

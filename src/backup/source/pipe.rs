@@ -11,7 +11,7 @@ use std::rc::Rc;
 use crate::error::Error;
 use crate::scratch::temporary_file;
 
-/// A position in a pipe.
+/// A reader of a pipe that can be read several times. Each reader has its own position.
 pub(super) struct Pipe {
     shared: Rc<Shared>,
     position: u64,

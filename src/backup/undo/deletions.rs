@@ -1,4 +1,4 @@
-//! Finds the keys that were deleted in a window of revisions, and the values with which they come back.
+//! Finds the keys that were deleted in a range of revisions, called the window, and the values to restore them with.
 
 use aspen_model::KeyValue;
 
@@ -23,13 +23,14 @@ impl Deletions {
         }
     }
 
-    /// The deleted keys that `start` selects, each with the revision of its deletion as `mod_revision`.
+    /// Returns the rows that restore the deleted keys. `start` reads the state at the window's start, and its selection limits
+    /// the keys. Each row has the revision of its deletion as `mod_revision`.
     ///
-    /// A key that existed at the window's start has the value of that time. A later value can be a step of
-    /// the deletion, such as Kubernetes' `deletionTimestamp`.
+    /// A key that existed at the window's start gets the value that it had then. A later value may already be a step of the
+    /// deletion, as when Kubernetes sets `deletionTimestamp`.
     ///
-    /// Only the outcome of a transaction counts. A key that it deletes and puts again was never missing, and a key that it
-    /// creates and deletes again never existed.
+    /// Only the outcome of a transaction counts. A key that one transaction deletes and puts again was never missing, and a key
+    /// that it creates and deletes again never existed.
     pub async fn into_rows(self, mut start: Rows<'_>) -> Result<Rows<'static>, Error> {
         let mut changes = self.changes.finish()?;
         let mut deleted = Spool::default();

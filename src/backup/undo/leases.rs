@@ -22,7 +22,7 @@ impl Leases {
         Self::Queried(HashMap::new())
     }
 
-    /// Whether a key's lease has ended. A key without a lease has 0.
+    /// Whether this lease has expired or was revoked. `lease` is 0 for a key without a lease, which returns false.
     pub(super) async fn has_ended(&mut self, client: &KvClient, lease: i64) -> Result<bool, ClientError> {
         let lease = lease.cast_unsigned();
         loop {
@@ -46,7 +46,8 @@ impl Leases {
     async fn list(client: &KvClient) -> Result<Self, ClientError> {
         match client.leases().await {
             Ok(leases) => Ok(Self::Listed(leases.into_iter().collect())),
-            // The list needs permission to read the keys of all leases.
+            // Listing all leases needs permission to read the keys of all leases. Without that permission, query each lease
+            // separately.
             Err(error) if error.code() == "permission_denied" => Ok(Self::queried()),
             Err(error) if error.code() == "unsupported_by_backend" => Ok(Self::Listed(HashSet::new())),
             Err(error) => Err(error),

@@ -1,4 +1,5 @@
-//! Compares the old keys with the current ones, and collects the changes in the order of their writes. It writes nothing.
+//! Plans a restore: compares the keys of the source, such as a backup, with the cluster's current keys, and collects the changes
+//! in the order in which they will be written. It writes nothing.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,10 +27,9 @@ const CHANGE_OVERHEAD_BYTES: usize = 64;
 pub struct Change {
     pub action: Action,
     pub key: Bytes,
-    /// The value to restore. It is absent if the source lacks the key, or if the value is neither written nor
-    /// shown.
+    /// The value to restore. It is `None` if the source lacks the key, or in a dry run that does not print values.
     pub value: Option<Bytes>,
-    /// The value that the key has now, if it exists and is shown.
+    /// The value that the key has now. It is present only if the key exists, and a dry run prints the values.
     pub current_value: Option<Bytes>,
     /// The lease to restore. In a dry run, it is the lease that the key has now.
     pub lease: i64,
@@ -37,7 +37,8 @@ pub struct Change {
     pub(super) seen_revision: i64,
 }
 
-/// A [`Change`] in the spool, where it is the value of a row.
+/// The fields of a [`Change`] that a key-value row has no place for. When changes are collected in a `Spool`, these fields are
+/// encoded as the row's value.
 #[derive(prost::Message)]
 struct SpooledChange {
     #[prost(int64, tag = "1")]
@@ -94,9 +95,11 @@ pub struct Tally {
     pub writes: u64,
     pub counts: BTreeMap<Action, u64>,
     pub granted_leases: u64,
-    /// The keys that an import keeps because they have a lease. `counts` has them as `keep_changed` or as `conflict`.
+    /// The number of keys that an import leaves alone because they have a lease in the cluster. `counts` includes them under
+    /// `keep_changed` or `conflict`.
     pub leased_keys: u64,
-    /// The revisions of the writes, unless another client has written between them.
+    /// The range of revisions that this command has written. It is `None` if the command wrote nothing, or if another client
+    /// wrote between two of its writes.
     pub own_revisions: Option<Revisions>,
 }
 
@@ -126,9 +129,10 @@ pub struct Plan {
     pub selectors: Vec<Selector>,
     /// The selectors without a key in the source, which are probably mistyped.
     pub unmatched: Vec<Selector>,
-    /// The first changed key that a prefix matches in the middle of a name, and the number of such keys.
+    /// The first key to be changed that is selected only because a prefix ends in the middle of a path segment, as `shop`
+    /// selects `shop-test`. The number counts all such keys.
     pub neighbours: Option<(Bytes, u64)>,
-    /// The first key for which an undo fails, because it was written since.
+    /// The first key that makes an undo fail, because it was written again after the revisions that are undone.
     pub refused_key: Option<Bytes>,
     pub(super) size: Size,
     changes: Spooled,
@@ -137,7 +141,8 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Reads both sides to their ends. An undo passes `last_changes`, and only their keys are compared.
+    /// Builds the plan by reading all of `old` (the source) and `current` (the cluster), and comparing them. For an undo,
+    /// `last_changes` has the keys that the undone revisions changed, and only those keys are compared.
     pub async fn new(
         client: &KvClient,
         mut old: Rows<'_>,
@@ -207,8 +212,8 @@ impl Plan {
         Ok(Self { changes: spool.finish()?, ..plan })
     }
 
-    /// Puts a change into the spool if it is to be written or listed. It counts the change at once, unless
-    /// the writer will do that.
+    /// Adds a change to `spool` if it will be written, or listed by a dry run. A change that will be written is counted later,
+    /// by the writer. Any other change is counted here.
     fn add(&mut self, mut change: Change, rank: u64, spool: &mut Spool) -> Result<(), Error> {
         if change.action.writes() {
             self.size = self.size.with(&change);
@@ -222,7 +227,7 @@ impl Plan {
         spool.push(rank, &change.into_row())
     }
 
-    /// Records what has become of a key.
+    /// Counts `action` as the final outcome for a key. In an undo, it also remembers a key that was not restored.
     pub(super) fn settle(&mut self, change: &Change, action: Action) -> Result<(), Error> {
         *self.tally.counts.entry(action).or_default() += 1;
         if self.rules.refuses_changed && matches!(action, Action::KeepChanged | Action::Conflict) {
@@ -258,7 +263,7 @@ impl Plan {
     }
 }
 
-/// The old and the current row of a key.
+/// One key's row in the source, and its current row in the cluster.
 struct Pair {
     key: Bytes,
     old: Option<KeyValue>,
@@ -267,7 +272,8 @@ struct Pair {
     last: Option<KeyValue>,
 }
 
-/// Takes the next key of an undo, or else the lowest key that either side has.
+/// Returns the next key to compare, with its old and its current row. For an undo, that is the next key of `last_changes`.
+/// Otherwise, it is the lowest remaining key of `old` or `current`.
 async fn next_pair(
     old: &mut Rows<'_>,
     current: &mut Rows<'_>,

@@ -1,4 +1,4 @@
-//! The revisions that `aspen undo` reverts, and how they left each key.
+//! The range of revisions that `aspen undo` reverts, and the last change that those revisions made to each key.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,7 +10,7 @@ use crate::history::{Event, Window};
 use crate::selection::Selection;
 use crate::spool::Spool;
 
-/// Consecutive revisions, written `7` or `7..9`. Both ends count, and neither is 0.
+/// A range of revisions, written `7` or `7..9`. Both ends are included, and neither is 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 pub struct Revisions {
     pub(super) first: Revision,
@@ -27,7 +27,7 @@ impl Revisions {
         Window { after: Some(self.before()), through: Some(self.last) }
     }
 
-    /// The revisions with their noun, such as "revision 7".
+    /// Formats the range for a message, such as "revision 7".
     pub fn describe(self) -> String {
         format!("revision{} {self}", if self.first == self.last { "" } else { "s" })
     }
@@ -58,7 +58,8 @@ impl FromStr for Revisions {
 pub struct LastChanges(pub(super) Spool);
 
 impl LastChanges {
-    /// The changes of one key must come in their order, because each replaces the one before.
+    /// Records a change if its key is in `selection`. The changes of one key must be added oldest first, because each replaces
+    /// the previous one.
     pub fn add(&mut self, event: Event, selection: &Selection) -> Result<(), Error> {
         match event {
             Event::Change { row, .. } if selection.contains(&row.key) => self.0.push(0, &row),

@@ -14,9 +14,10 @@ pub enum Action {
     Delete,
     /// The key already has its old value and lease.
     Unchanged,
-    /// The key differs, and only `--replace` would overwrite it. In an undo, a later revision has changed it.
+    /// The key is left alone although it differs from the source, because only `--replace` would overwrite it. In an undo, this
+    /// means that a later revision has changed the key.
     KeepChanged,
-    /// The source lacks the key, and only `--replace` would delete it.
+    /// The key is left alone although the source lacks it, because only `--replace` would delete it.
     KeepNew,
     LeaseEnded,
     /// A client wrote it during the restore.
@@ -43,20 +44,21 @@ impl Action {
     }
 }
 
-/// What the cluster is compared with.
+/// The kind of source that the cluster's keys are compared with and restored from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Basis {
     /// An earlier state of this cluster, from its history or from its chain.
     #[default]
     History,
     Backup,
-    /// The rows of [`super::Deletions`], which say nothing about other keys.
+    /// The deleted keys that [`super::Deletions`] has found. All other keys of the cluster are ignored.
     Deletions,
     /// A file of `aspen export`, which leaves out keys with a lease.
     Export,
-    /// A backup that would replace all keys and leases, whatever clients write meanwhile. It is only for dry runs.
+    /// A backup as a full restore would apply it: it replaces all keys and leases, even those that clients write meanwhile. This
+    /// is used only for dry runs.
     FullRestore,
-    /// The state before these revisions, of only the keys that they changed.
+    /// The state just before these revisions, limited to the keys that they changed.
     Undo(Revisions),
 }
 
@@ -65,9 +67,9 @@ pub struct Rules {
     pub basis: Basis,
     /// Whether existing keys may be overwritten and deleted.
     pub replaces: bool,
-    /// Whether they may be overwritten even without `replaces`.
+    /// Whether existing keys may be overwritten, but not deleted, even if `replaces` is false.
     pub overwrites: bool,
-    /// Whether an undo fails if one of its keys was written since.
+    /// Whether an undo fails if one of its keys was written again after the revisions that are undone.
     pub refuses_changed: bool,
     /// The time to live with which ended leases are granted again.
     pub lease_ttl_s: Option<u64>,
@@ -86,8 +88,8 @@ impl Rules {
         matches!(self.basis, Basis::Undo(_))
     }
 
-    /// Returns `None` for a key that the restore ignores. `began` is the cluster's revision when the command
-    /// began.
+    /// Decides what happens to a key, given its row in the source (`old`) and in the cluster (`now`). `began` is the cluster's
+    /// revision when the command began. Returns `None` for a key that the restore ignores.
     pub(super) fn decide(
         self,
         old: Option<&KeyValue>,
@@ -115,28 +117,32 @@ impl Rules {
         })
     }
 
-    /// Whether a key's ended lease is granted again. It is not if the key has a lease now, because no client
-    /// would renew the old one.
+    /// Whether the lease that a key had in the source may be granted again after it has ended. `now` is the key's current row.
+    /// If that row has a lease, the old lease is not granted, because no client would renew it.
     pub(super) fn may_grant(self, now: &KeyValue) -> bool {
         self.lease_ttl_s.is_some() && now.lease == 0
     }
 
-    /// Whether a selector may match no key of the source, so that all its current keys are deleted. Only the
-    /// history allows that: a backup without those keys is more likely the wrong file.
+    /// Whether a key, prefix or pattern may match nothing in the source, so that the restore deletes all current keys that it
+    /// selects. This is allowed only with `--replace`, and only if the source is the cluster's own history. A backup without
+    /// those keys is more likely the wrong file.
     pub(super) fn may_empty(self) -> bool {
         self.replaces && self.basis == Basis::History
     }
 
-    /// Lower ranks are written first.
+    /// Returns a key's place in the order of writes: lower ranks are written first. Deleted keys are restored in the reverse
+    /// order of their deletion. In any other restore, all keys have rank 0.
     pub(super) fn rank(self, old: &KeyValue) -> u64 {
         if self.basis == Basis::Deletions { u64::MAX - old.mod_revision.cast_unsigned() } else { 0 }
     }
 }
 
-/// Decides about a key of an undo. `last` is its last change in the undone revisions, which has version 0 if it is a delete.
+/// Decides what an undo does with one key. `before` is the key's row before the undone revisions, and `now` is its current row.
+/// `last` is its last change in those revisions, which has version 0 if it is a delete.
 ///
-/// A later put counts even if it repeats the value, because its client relies on that value. The values are compared too,
-/// because a full restore can bring another cluster's key with the same revision.
+/// A key that has changed since `last` is left alone. A later put counts as a change even if it repeats the value, because its
+/// client relies on that value. The values are compared as well as the revisions, because a full restore can bring in another
+/// cluster's key with the same revision.
 pub(super) fn decide_undo(before: Option<&KeyValue>, last: &KeyValue, now: Option<&KeyValue>) -> Action {
     let left = (last.version != 0).then_some((last.mod_revision, content(last)));
     match (before, now) {

@@ -1,7 +1,9 @@
-//! Writes the changes in transactions that compare each key's revision with the one that the comparison saw.
+//! Writes the planned changes in transactions. Each transaction succeeds only if its keys still have the revisions that they had
+//! when the plan was made.
 //!
-//! A client does not know the limits of a node. So all changes are first sent as one transaction if any node could accept
-//! that, and the transactions get smaller with each refusal.
+//! A client does not know a node's limits on the size of a request. So all changes are first sent as one transaction, if that
+//! fits the highest limits that a node can have. Each time the node refuses a transaction as too large, the following ones are
+//! smaller.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -26,7 +28,8 @@ use crate::progress::key_bar;
 /// and deleted again.
 const UNEXPLAINED_FAILURES_MAX_COUNT: usize = 20;
 
-/// The refusals that a smaller transaction may avoid. Cluster version 1 has fixed limits.
+/// The codes of the errors that a smaller transaction may avoid. `cluster_version` is among them, because a cluster at version 1
+/// has fixed size limits.
 const SIZE_CODES: [&str; 7] = [
     "too_many_ops",
     "request_too_large",
@@ -45,7 +48,7 @@ pub struct Writer<'a> {
     limits: RequestLimits,
     unexplained_failures: usize,
     first_too_large: Option<Bytes>,
-    /// Present once it is known that the restore takes several writes.
+    /// The progress bar. It is created only once the restore is known to need several transactions.
     bar: Option<ProgressBar>,
 }
 
@@ -68,11 +71,13 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Returns the first key that was left out because it is too large. `on_split` is called before the first of several writes.
+    /// Writes all changes of the plan. Returns the first key that was left out because it is too large, if any. If several
+    /// transactions are needed, `on_split` is called before the first.
     pub async fn run(mut self, mut on_split: impl FnMut(&Plan)) -> Result<Option<Bytes>, Error> {
         loop {
             let batch = self.next_batch()?;
-            // An undo that refuses a changed key can still stop here, because nothing has been written yet.
+            // Stop when all changes are written. Also stop if an undo must fail because one of its keys has changed, provided
+            // that it was not split into several transactions: nothing has been written then.
             if batch.is_empty() || (self.plan.refused_key.is_some() && self.bar.is_none()) {
                 self.plan.end_writes()?;
                 return Ok(self.first_too_large);
@@ -148,7 +153,7 @@ impl<'a> Writer<'a> {
         Ok(batch.iter().zip(reply.responses()).map(has_changed).collect())
     }
 
-    /// Grants the leases that the rules allow, and then returns for each change whether its lease has ended.
+    /// Returns for each change whether its lease has ended. First, it grants ended leases again if the restore's rules allow that.
     async fn find_ended(&mut self, batch: &[Change]) -> Result<Vec<bool>, ClientError> {
         if let Some(ttl_s) = self.plan.rules.lease_ttl_s {
             let leases: BTreeSet<_> = batch.iter().map(|change| change.lease.cast_unsigned()).collect();
@@ -168,7 +173,8 @@ impl<'a> Writer<'a> {
         Ok(ended)
     }
 
-    /// Counts the marked changes under `reason`, and returns the others.
+    /// Removes the changes whose entry in `marks` is true from `batch`, and counts them with the outcome `reason`. Returns the
+    /// remaining changes.
     fn leave_out(
         &mut self,
         mut batch: Vec<Change>,
@@ -207,7 +213,8 @@ impl<'a> Writer<'a> {
     }
 }
 
-/// Whether the cluster refuses a key for its size. The comparison never holds, so nothing is written.
+/// Whether the cluster refuses this key and value as too large. Sends the put in a transaction whose condition is always false,
+/// so nothing is written.
 pub(crate) async fn is_too_large(client: &KvClient, KeyValue { key, value, .. }: KeyValue) -> bool {
     let change = Change {
         action: Action::Create,
