@@ -1,8 +1,7 @@
-//! The processor time that nodes have used, by their own account in `/metrics`.
+//! Reads the CPU time that the nodes have used, as they report it in `/metrics`.
 //!
 //! # Invariants
-//! Each node answers within `FIGURES_TIMEOUT_MS`, and a page has at most
-//! `FIGURES_MAX_BYTES`.
+//! Each node must answer within `FIGURES_TIMEOUT_MS`, with at most `FIGURES_MAX_BYTES`.
 
 use std::time::Duration;
 
@@ -13,19 +12,19 @@ use hyper::{Request, header};
 use super::OperationError;
 use super::http::{HttpNodes, open};
 
-/// Time for a node to report the processor time that it has used. The load goes on meanwhile, so a later
-/// answer would include time that is not measured.
+/// Timeout for a node to report its CPU time. The benchmark keeps running meanwhile, so a later answer would include CPU time
+/// from outside the measured period.
 const FIGURES_TIMEOUT_MS: u64 = 2_000;
 
-/// Largest page of a node's metrics. A usual one has some ten kilobytes.
+/// The largest `/metrics` response that is accepted. A usual one is on the order of ten kilobytes.
 const FIGURES_MAX_BYTES: usize = 4 * 1024 * 1024;
 
 const FIGURE: &str = "process_cpu_seconds_total ";
 
-/// Seconds of processor time of all nodes since each was started.
+/// Returns the CPU time, in seconds, that all nodes together have used since each was started.
 ///
 /// # Errors
-/// If a node does not say, or not in time.
+/// If a node does not report its CPU time, or does not answer in time.
 pub async fn used_s(nodes: &HttpNodes) -> Result<f64, OperationError> {
     let mut used_s = 0.0;
     for address in &nodes.addresses {

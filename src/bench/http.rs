@@ -1,4 +1,4 @@
-//! The load over the HTTP API: kept connections, and no more work a request than it takes.
+//! Sends the benchmark's operations to Aspen's HTTP API. It reuses connections, and does as little work as possible for each request.
 
 use std::sync::Arc;
 
@@ -19,20 +19,21 @@ use tokio::sync::Mutex;
 use super::plan::{Kind, Operation, RANGE_KEYS};
 use super::{OperationError, Session, Target};
 
-/// Members as their HTTP API has them.
+/// The settings for reaching the members under test over their HTTP API.
 #[derive(Clone, Debug)]
 pub struct HttpNodes {
-    /// Where they listen.
+    /// The addresses on which the members listen for clients.
     pub addresses: Vec<Address>,
-    /// Opens connections to them.
+    /// Opens connections to the members.
     pub connector: Connector,
-    /// What they ask for.
+    /// The token that is sent with each request, if the members require one.
     pub token: Option<HttpToken>,
-    /// The cluster that they must be of.
+    /// The ID of the cluster that the members must belong to. It is sent with each operation.
     pub cluster_id: Option<ClusterId>,
 }
 
-/// The members under load: the connections are dealt out to them, and the clients to the connections.
+/// The members under load, and the connections to them. Connections are assigned to members round-robin, and so are the
+/// benchmark's clients to connections.
 #[derive(Debug)]
 pub struct HttpTarget {
     nodes: HttpNodes,
@@ -42,7 +43,7 @@ pub struct HttpTarget {
 /// A connection, which is opened when it is needed. It carries one request at a time.
 type Connection = Arc<Mutex<Option<SendRequest<Full<Bytes>>>>>;
 
-/// One client's place at a connection.
+/// The handle through which one benchmark client sends requests. Several clients may share its connection.
 #[derive(Debug)]
 pub struct HttpSession {
     address: Address,
@@ -53,7 +54,7 @@ pub struct HttpSession {
 }
 
 impl HttpTarget {
-    /// Members to be put under load over so many connections.
+    /// Creates a target that spreads the load over this many connections to `nodes`. It opens no connection yet.
     pub fn new(nodes: HttpNodes, connections: usize) -> Self {
         Self { nodes, connections: (0..connections).map(|_| Connection::default()).collect() }
     }

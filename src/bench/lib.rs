@@ -1,13 +1,14 @@
-//! A load generator: clients that each keep one request under way, and what they measured.
+//! A load generator. It runs concurrent clients, each with one request in flight, and reports what they measured.
 //!
-//! It knows stores only as [`Target`], so that the same load can be put on another store for comparison.
-//! With a rate, latency counts from the moment at which a request was due, so that a stall is seen by all
-//! requests that it held up and not by one, also by those that were never sent for it.
+//! It reaches a store only through the trait [`Target`], so that the same load can be run against another store for comparison.
+//!
+//! If a request rate is set, latency counts from the time at which a request was scheduled, not from when it was sent. A stall
+//! thus shows in the latency of every request that it delayed, including requests that were never sent because of it.
 //!
 //! # Invariants
-//! - It ends: after its duration and at most the time for one operation (`load.rs`), and before that once a
-//!   client has no connection in time.
-//! - A client has one request under way.
+//! - A run always ends: at the latest after its duration plus the timeout of one operation (`load.rs`). It ends earlier if a
+//!   client cannot connect in time.
+//! - A client has one request in flight at a time.
 
 pub mod cpu;
 pub mod http;
@@ -19,10 +20,11 @@ pub use plan::{Kind, Mix, Operation, Plan};
 
 /// A store under load.
 pub trait Target: Send + Sync + 'static {
-    /// One client's place at a connection.
+    /// The handle through which one client sends its operations. Several clients may share a connection.
     type Session: Session;
 
-    /// Gives a client, counted from 0, its place, and opens its connection unless others have.
+    /// Returns the session for the client with this index, counted from 0. Opens the session's connection, unless another client
+    /// that shares it has already done so.
     fn connect(&self, client: usize) -> impl Future<Output = Result<Self::Session, OperationError>> + Send;
 }
 

@@ -1,13 +1,12 @@
-//! The clients at work.
+//! Runs the benchmark's clients, and records their latencies.
 //!
-//! An operation is measured if it was due in the measured time, whenever it ended: the last ones of a run that
-//! ends in a stall are those that tell of it. With a rate, those that were due and could not even be sent count
-//! as well, with the time that they had waited at the end.
+//! An operation is measured if it was scheduled within the measured period, even if it ends later. Otherwise a stall at the end
+//! of a run would go unnoticed. If a request rate is set, operations that were scheduled but never sent count too. Their latency
+//! is the time that they had waited when the run ended.
 //!
 //! # Invariants
-//! - A client connects within `CONNECT_TIMEOUT_MS`, and an operation ends within
-//!   `OPERATION_TIMEOUT_MS`.
-//! - Every operation that is due is in exactly one count: succeeded, failed or not sent.
+//! - A client connects within `CONNECT_TIMEOUT_MS`, and an operation ends within `OPERATION_TIMEOUT_MS`.
+//! - Every scheduled operation is counted exactly once: as succeeded, failed or not sent.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,10 +28,11 @@ const OPERATION_TIMEOUT_MS: u64 = 10_000;
 /// Time for a client to connect. A handshake over a relay takes less.
 const CONNECT_TIMEOUT_MS: u64 = 10_000;
 
-/// Steps in which a client counts the operations that it could not send before the end.
+/// The most loop iterations in which a client records the operations that it could not send before the run ended. If more
+/// operations are left, each iteration records several.
 const LEFT_STEPS_MAX_COUNT: u64 = 100_000;
 
-/// Clients of one load. Each may be a connection.
+/// The most clients of one benchmark run. Each client may have its own connection.
 pub const CLIENTS_MAX_COUNT: usize = 4_096;
 
 /// Significant digits of a latency.
@@ -41,18 +41,20 @@ const DIGITS: u8 = 3;
 /// What was measured of one kind of operation.
 #[derive(Clone, Debug)]
 pub struct Measured {
-    /// Latencies in microseconds, those of failed operations left out. Of those that were not sent, the time
-    /// that they had waited: their latency would have been at least that.
+    /// The latencies in microseconds, without those of failed operations. An operation that was never sent is recorded with the
+    /// time that it had waited, because its latency would have been at least that.
     pub latency_us: Histogram<u64>,
     /// Failed operations.
     pub errors: u64,
-    /// Operations that were due and not sent before the end, because the one before them had no answer yet.
+    /// The number of operations that were scheduled but not sent before the run ended, because their client was still waiting
+    /// for an earlier answer.
     pub not_sent: u64,
 }
 
 impl Default for Measured {
     fn default() -> Self {
-        // It grows: behind a rate that is too high, waiting has no bound but the run.
+        // The histogram has no maximum, and grows as needed. If the request rate is too high for the store, only the length of
+        // the run limits how long an operation waits.
         let latency_us = Histogram::new(DIGITS).expect("the number of digits is valid");
         Self { latency_us, errors: 0, not_sent: 0 }
     }
@@ -70,12 +72,12 @@ impl Measured {
     }
 }
 
-/// What was measured.
+/// The results of a benchmark run.
 #[derive(Clone, Debug, Default)]
 pub struct Outcome {
-    /// By kind.
+    /// The results for each kind of operation.
     pub kinds: BTreeMap<Kind, Measured>,
-    /// Time that was measured.
+    /// The length of the measured period, which excludes the warm-up.
     pub measured: Duration,
     /// The first error, for the reader of the report.
     pub first_error: Option<OperationError>,
@@ -93,7 +95,7 @@ impl Outcome {
     }
 }
 
-/// Progress that somebody may look at.
+/// Counts the finished operations, so that another task can show the progress.
 #[derive(Debug, Default)]
 pub struct Done(AtomicU64);
 
@@ -104,14 +106,14 @@ impl Done {
     }
 }
 
-/// Sets each key once, so that reads find something. The first failure ends it: what cannot take one key in its
-/// time would take hours for all.
+/// Writes each key once, so that the benchmark's reads find values. It stops at the first failure, because a store that times
+/// out on one key would take hours for all keys.
 ///
 /// # Errors
 /// If a client cannot connect, or a key cannot be set.
 pub async fn preload<T: Target>(target: Arc<T>, plan: &Plan, done: Arc<Done>) -> Result<(), OperationError> {
     let clients = plan.clients.clamp(1, 64);
-    // Those that are still at work end with it.
+    // If this function returns early, dropping the set aborts the clients that are still writing.
     let mut tasks = JoinSet::new();
     for client in 0..clients {
         let mut session = connect_bounded(target.as_ref(), client).await?;
@@ -188,7 +190,7 @@ impl Client {
         let mut outcome = Outcome::default();
         let pace = self.plan.rate.map(|rate| Duration::from_secs_f64(self.plan.clients as f64 / rate));
         let pace = pace.map(|pace| pace.max(Duration::from_nanos(1)));
-        // Spread, so that the clients do not all start in the same moment.
+        // If a request rate is set, stagger the clients' first operations, so that they do not all start at the same moment.
         let mut due = Instant::now()
             + pace.map_or(Duration::ZERO, |pace| pace.mul_f64(self.client as f64 / self.plan.clients as f64));
         loop {
@@ -213,7 +215,7 @@ impl Client {
                     outcome.kinds.entry(operation.kind).or_default().record(due.elapsed(), 1);
                 }
                 Ok(()) => {}
-                // An error counts whenever it came: it is never to be overlooked.
+                // Count every error, even one during the warm-up, so that none is overlooked.
                 Err(error) => {
                     outcome.kinds.entry(operation.kind).or_default().errors += 1;
                     outcome.first_error.get_or_insert(error);
@@ -225,13 +227,14 @@ impl Client {
         }
     }
 
-    /// Counts what was due in the measured time and is not sent any more.
+    /// Records the operations that were scheduled within the measured period, from `due` on, but will not be sent because the
+    /// run has ended. `pace` is the interval between this client's operations.
     fn leave(&self, due: Instant, pace: Duration, rng: &mut SmallRng, outcome: &mut Outcome) {
         let now = Instant::now();
         let mut due = due.max(self.measured_from);
         let backlog = self.until.duration_since(due).as_nanos().div_ceil(pace.as_nanos());
         let mut left = u64::try_from(backlog).unwrap_or(u64::MAX);
-        // One by one, unless the rate was so absurd that counting would take as long as the run.
+        // Record the operations one at a time, or in groups if the rate is so high that recording each would take as long as the run.
         let at_once = left.div_ceil(LEFT_STEPS_MAX_COUNT).max(1);
         while left > 0 {
             let count = at_once.min(left);

@@ -1,4 +1,4 @@
-//! What a load consists of.
+//! Describes a benchmark's workload, and generates its operations at random.
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,7 +11,7 @@ use serde::Serialize;
 /// Keys that one range reads.
 pub const RANGE_KEYS: u64 = 100;
 
-/// Bytes of a key behind its prefix.
+/// The length of the zero-padded number that follows the prefix in each key.
 pub const KEY_NUMBER_BYTES: usize = 10;
 
 /// A kind of operation.
@@ -22,11 +22,11 @@ pub enum Kind {
     Put,
     /// Read a key, linearizably.
     Get,
-    /// Read a key from what the asked node has.
+    /// Read a key from the local state of the node that is asked, which may be stale.
     StaleGet,
     /// Read up to [`RANGE_KEYS`] keys, linearizably.
     Range,
-    /// Set a key if it has not changed in version since long ago: a comparison and a put.
+    /// Set a key in a transaction with one comparison and one put. The comparison checks the key's version, and always holds.
     Txn,
 }
 
@@ -50,11 +50,11 @@ impl Kind {
     }
 }
 
-/// Shares of the kinds, such as `put=10,get=90`.
+/// The relative frequency of each kind of operation, such as `put=10,get=90`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mix(Vec<(Kind, u32)>);
 
-/// A string that is no mix.
+/// The error for a string that cannot be parsed as a `Mix`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "invalid mix '{0}': expected shares such as put=10,get=90 of the operations put, get, stale-get, range and txn"
@@ -94,17 +94,17 @@ impl fmt::Display for Mix {
 }
 
 impl Mix {
-    /// The kinds that it has a share of.
+    /// The kinds of operation whose share is above zero.
     pub fn kinds(&self) -> impl Iterator<Item = Kind> {
         self.0.iter().filter(|(_, share)| *share > 0).map(|(kind, _)| *kind)
     }
 
-    /// Whether it reads at all.
+    /// Whether the mix includes any read operations.
     pub fn reads(&self) -> bool {
         self.kinds().any(|kind| !kind.writes())
     }
 
-    /// Draws a kind.
+    /// Picks a kind of operation at random, weighted by the shares.
     pub fn draw(&self, rng: &mut impl Rng) -> Kind {
         let total = self.0.iter().map(|(_, share)| share).sum::<u32>();
         let mut drawn = rng.random_range(0..total);
@@ -118,10 +118,10 @@ impl Mix {
     }
 }
 
-/// A load.
+/// The parameters of a benchmark run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Clients, each with one request under way.
+    /// The number of concurrent clients. Each has one request in flight.
     pub clients: usize,
     /// Connections that the clients share.
     pub connections: usize,
@@ -137,9 +137,10 @@ pub struct Plan {
     pub warmup: Duration,
     /// Time that is measured.
     pub duration: Duration,
-    /// Operations a second of all clients together; as many as they get through if absent.
+    /// The target number of operations per second, for all clients together. With `None`, the clients send as fast as the store
+    /// answers.
     pub rate: Option<f64>,
-    /// Where chance begins.
+    /// The seed for the random choice of operations, keys and values.
     pub seed: u64,
 }
 
@@ -150,17 +151,18 @@ pub struct Operation {
     pub kind: Kind,
     /// The key; the first one of a range.
     pub key: String,
-    /// What to set; empty for reads. Printable, so that text protocols carry it as it is.
+    /// The value to write, which is empty for reads. It has only printable characters, so that text protocols can carry it
+    /// without escaping.
     pub value: String,
 }
 
 impl Plan {
-    /// The key of this number.
+    /// Returns the key with this number: the prefix, followed by the zero-padded number.
     pub fn key(&self, number: u64) -> String {
         format!("{}{number:0width$}", self.key_prefix, width = KEY_NUMBER_BYTES)
     }
 
-    /// Draws an operation.
+    /// Generates a random operation.
     pub fn draw(&self, rng: &mut SmallRng) -> Operation {
         let kind = self.mix.draw(rng);
         let key = self.key(rng.random_range(0..self.keys));
@@ -168,7 +170,7 @@ impl Plan {
         Operation { kind, key, value }
     }
 
-    /// Draws a value.
+    /// Generates a random value of `value_bytes` printable characters.
     pub fn value(&self, rng: &mut SmallRng) -> String {
         const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
         let mut bytes = vec![0; self.value_bytes];

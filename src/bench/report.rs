@@ -1,4 +1,4 @@
-//! What a run gave, in numbers that can be compared.
+//! The results of a benchmark run, as numbers that can be compared between runs.
 
 use std::io::{self, Write};
 use std::time::Duration;
@@ -10,39 +10,39 @@ use serde::Serialize;
 use super::load::{Measured, Outcome};
 use super::plan::{Kind, Plan};
 
-/// A whole run.
+/// The settings and results of one benchmark run.
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {
-    /// Clients, each with one request under way.
+    /// The number of clients, each with one request in flight.
     pub clients: usize,
-    /// Connections that they shared.
+    /// The number of connections that the clients shared.
     pub connections: usize,
-    /// Shares of the kinds.
+    /// The relative share of each kind of operation, such as put or get.
     pub mix: String,
-    /// Bytes of a value.
+    /// The size of each value in bytes.
     pub value_bytes: usize,
     /// Number of different keys.
     pub keys: u64,
-    /// Seconds that were measured.
+    /// The length of the measurement in seconds.
     pub measured_s: f64,
-    /// Of all kinds together, those that failed left out.
+    /// Successful operations per second, summed over all kinds of operation.
     pub ops_per_s: f64,
     /// Operations that failed.
     pub errors: u64,
-    /// Operations that the rate asked for and that were not sent before the end: more than a few say that
-    /// the store fell behind.
+    /// Operations that were due at the requested rate, but were still not sent when the run ended. More than a few mean that the
+    /// store could not keep up with that rate.
     pub not_sent: u64,
     /// The first error.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub first_error: Option<String>,
-    /// Processor time of all nodes, per operation.
+    /// The CPU time of all nodes together per successful operation, in microseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub server_cpu_us_per_op: Option<f64>,
-    /// By kind.
+    /// The results for each kind of operation.
     pub kinds: Vec<KindReport>,
 }
 
-/// One kind of operation.
+/// The results for one kind of operation, such as put or get.
 #[derive(Clone, Debug, Serialize)]
 pub struct KindReport {
     /// The kind.
@@ -51,23 +51,23 @@ pub struct KindReport {
     pub operations: u64,
     /// Operations that failed.
     pub errors: u64,
-    /// Operations that were due and not sent before the end. Latencies have them with the time that they had
-    /// waited.
+    /// Operations that were due, but were still not sent when the run ended. Each counts in the latencies with the time that it
+    /// had waited by then.
     pub not_sent: u64,
-    /// Operations a second: those that began in the measured time and succeeded.
+    /// Operations per second. Only those that began during the measurement and succeeded are counted.
     pub ops_per_s: f64,
     /// Latency that half of the operations stay below, in milliseconds.
     pub p50_ms: f64,
-    /// That 99 % stay below.
+    /// The 99th percentile of the latency, in milliseconds.
     pub p99_ms: f64,
-    /// That 99.9 % stay below.
+    /// The 99.9th percentile of the latency, in milliseconds.
     pub p999_ms: f64,
-    /// The longest.
+    /// The highest latency, in milliseconds.
     pub max_ms: f64,
 }
 
 impl Report {
-    /// Makes a report. `server_cpu_s` is the processor time of the nodes while it was measured.
+    /// Builds the report of a run. `server_cpu_s` is the CPU time that the nodes used during the measurement.
     pub fn new(plan: &Plan, outcome: &Outcome, server_cpu_s: Option<f64>) -> Self {
         let seconds = outcome.measured.as_secs_f64();
         let kinds: Vec<KindReport> =
@@ -110,10 +110,11 @@ impl KindReport {
     }
 }
 
-/// Writes the latencies as an HDR histogram log, in microseconds, one interval tagged by each kind.
+/// Writes the latencies as an HDR histogram log, in microseconds. The log has one interval for each kind of operation, tagged
+/// with that kind.
 ///
 /// # Errors
-/// Those of the output.
+/// If writing to `out` fails.
 pub fn write_histograms(outcome: &Outcome, out: &mut impl Write) -> io::Result<()> {
     let mut serializer = V2Serializer::new();
     let mut log = IntervalLogWriterBuilder::new()
