@@ -36,7 +36,8 @@ const FAILED: u8 = 1;
 /// automatically.
 const REFUSED: u8 = 2;
 
-/// Passes a failure to the next execution of this binary, which then examines the data directory.
+/// The environment variable in which a failed node passes its error on when it executes this binary again. The restarted node
+/// then examines its data directory.
 const FAILURE_VARIABLE: &str = "_ASPEN_FAILURE";
 
 fn main() -> ExitCode {
@@ -85,7 +86,8 @@ fn main() -> ExitCode {
         }
         return print_result(&if flags.print_config { loaded.render() } else { loaded.summary() });
     }
-    // A missing or empty file may still be written, for example by an ACME client, so the node is then started again.
+    // A TLS file that is missing or empty may be written later, for example by an ACME client. So in that case, a TLS error gets
+    // an exit code that allows an automatic restart.
     let tls_files = [&loaded.config.tls_cert, &loaded.config.tls_key, &loaded.config.client_ca];
     let has_tls_files = tls_files
         .into_iter()
@@ -94,12 +96,12 @@ fn main() -> ExitCode {
     let exit = match run(flags, loaded) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // A full queue would drop the next line.
+            // Empty the log's queue first, because a full queue would drop the error that is logged next.
             logging::flush();
             // Each error's message includes that of its cause.
             tracing::error!("the node exits: {error}");
             let is_final = |error: &NodeError| match error {
-                // The next start would make an empty directory, and perhaps an empty cluster.
+                // The data directory is gone. A restart would create an empty one, and perhaps bootstrap an empty cluster.
                 NodeError::DataDir(DataDirError::Gone { .. }) => true,
                 NodeError::Medium(error) => error.is_refusal(),
                 NodeError::Tls(_) => has_tls_files,
@@ -183,7 +185,7 @@ fn run(flags: Flags, settings: Loaded) -> anyhow::Result<()> {
     let metrics = metrics::install()?;
     netwatch::configure_node(&config.relay(), config.networks());
     let runtime = runtime(config.threads)?;
-    // A package may replace the file while the node runs.
+    // Look up the binary's path now, for a later restart, because a package upgrade may replace the file while the node runs.
     let program = std::env::current_exe();
     let stop = Stop::default();
     let node = async || {
@@ -216,12 +218,12 @@ fn run(flags: Flags, settings: Loaded) -> anyhow::Result<()> {
     result
 }
 
-/// Replaces this process, which keeps its ID. Returns only if that fails.
+/// Restarts the node by executing `program` in place of this process, so the process ID stays the same. Returns only if that fails.
 fn execute_again(program: &Path, failure: Option<&String>) -> std::io::Error {
     systemd::reloading();
     logging::flush();
-    // If the binary was replaced, the kernel reports another path for it. The new build may need the signals
-    // unblocked.
+    // If an upgrade has replaced the binary, the kernel no longer reports `program` as this process's path. Unblock the signals
+    // in that case, because the new build may expect them to be unblocked.
     if !std::env::current_exe().is_ok_and(|running| running == program) {
         Signals::unblock();
     }

@@ -25,7 +25,7 @@ fn main() -> anyhow::Result<ExitCode> {
         Some(shell) => shell.run(&runtime, known, terminal),
         None => runtime.block_on(aspen_cli::run(aspen_cli::parse_with_hints(), known, terminal)),
     };
-    // A drop would wait for DNS lookups that have timed out, because they cannot be cancelled.
+    // Dropping the runtime would block on DNS lookups that have timed out but still run, because they cannot be cancelled.
     runtime.shutdown_background();
     Ok(exit.into())
 }
