@@ -154,8 +154,8 @@ impl Globals {
 
     /// Returns the addresses from `--addr`, or by default that of the local node.
     pub(super) fn addresses(&self) -> Vec<Address> {
-        // If `--addr` names a local node with TLS but omits `https://`, the address also comes from the node's
-        // settings.
+        // The address comes from the local node's settings if `--addr` is not given. It also does if `--addr` names the local
+        // node without `https://`, although that node uses TLS.
         let lacks_tls = |node: &LocalNode| self.addr.iter().all(|given| node.has_tls() && !given.has_tls());
         let Some(node) = self.local_node().filter(lacks_tls) else { return self.addr.clone() };
         match node.socket_instead_of_port() {
@@ -178,7 +178,8 @@ impl Globals {
         Self { addr: self.addr.iter().filter(|given| *given == address).cloned().collect(), ..self.clone() }
     }
 
-    /// The certificate by which the local node is recognised, unless the user names both an `https://` address and a CA to check it.
+    /// Returns the path of the local node's certificate, which the client pins to recognise that node. Nothing is pinned if the
+    /// user gives both an `https://` address and `--ca-cert`, because that CA then checks the node.
     fn pinned_certificate(&self) -> Option<PathBuf> {
         let is_checked_by_ca = self.ca_cert.is_some() && self.addr.iter().any(Address::has_tls);
         self.local_node().filter(|_| !is_checked_by_ca)?.certificate()

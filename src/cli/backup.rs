@@ -1,7 +1,7 @@
-//! `aspen backup`: takes a backup into a file, an S3 object or a pipe, checks one, or lists them.
+//! `aspen backup`: writes a backup to a file, an S3 object or a pipe. It also checks and lists existing backups.
 //!
 //! # Invariants
-//! - A backup has its final name only if all of it was checked and is stored.
+//! - A backup gets its final name only after all of it has been checked and stored.
 //! - Only then is the backup reported to the cluster, and only then are older backups deleted.
 
 mod check;
@@ -94,8 +94,8 @@ pub(super) async fn run(
         false => (destination, None),
     };
     let mut output = match (&body, args.force) {
-        // A generated name cannot exist yet. Checking it would keep the node, which has begun to send, waiting for
-        // S3.
+        // The backup's name was just generated, so it cannot exist yet. Skip the check for an existing file: the node has
+        // already begun to send, and would have to wait while S3 answers.
         (Some(_), _) => destination.create_unchecked()?,
         (None, true) => destination.replace()?,
         (None, false) => destination.create().await?,
@@ -119,7 +119,8 @@ pub(super) async fn run(
         &format!("{}: {}", path.display(), verified.describe()),
     );
     let printed = printed.and_then(|()| terminal.flush());
-    // A backup of an earlier revision is not reported, because that would clear the alert for missing backups.
+    // Do not report a backup of an earlier revision to the cluster, because the report would clear the alert that recent backups
+    // are missing.
     if at.is_some() {
         return printed.map(|()| Exit::Done);
     }
@@ -134,7 +135,7 @@ pub(super) async fn run(
     printed.map(|()| Exit::Done)
 }
 
-/// Begins a backup of a revision, or else of the newest keys.
+/// Asks a node to begin streaming a backup: of the revision `at` if that is given, and otherwise of the newest revision.
 async fn begin(
     client: &KvClient,
     format: BackupFormat,
@@ -188,8 +189,8 @@ pub(crate) async fn interruption(destination: &Destination) -> CliError {
     StorageError::Interrupted.into()
 }
 
-/// Downloads a backup into `output`, and gives it its final name. `body` is the response, if the backup has already
-/// begun.
+/// Downloads a backup into `output`, and gives it its final name. If the caller has already requested the backup, it passes the
+/// node's response as `body`.
 async fn store(
     client: &KvClient,
     body: Option<BackupBody>,

@@ -11,12 +11,12 @@ use tokio::time::Instant;
 use crate::error::CliError;
 use crate::output::Terminal;
 
-/// Longest wait for a new cluster to get its version, which takes a moment after its first election.
+/// Longest wait for a new cluster to set its cluster version, which happens a moment after its first election.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
 const VERSION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Timeout of the request that aborts a restore. If that request fails, the leader aborts the restore once it is
-/// idle.
+/// Timeout of the request that aborts a restore. If that request fails, the leader aborts the restore by itself after the
+/// restore has been idle for some time.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Whether a cluster accepts a catalog in a restore.
@@ -25,7 +25,7 @@ pub(super) enum Support {
     Ready,
     /// All members support catalogs, but the cluster version has not been raised yet.
     Soon,
-    /// A member has an older build, or the backend has no restores.
+    /// The cluster accepts no catalog, because a member runs an older build or the backend does not support restores.
     Lacking,
 }
 
@@ -49,7 +49,8 @@ pub(super) async fn may_restore(client: &KvClient) -> bool {
     !probe(client).await.is_err_and(|error| lacks_permission(&error))
 }
 
-/// Sends a step of a restore that was never begun, which changes nothing.
+/// Tests how the cluster answers restore requests, without changing anything. Sends an empty catalog under a random restore ID,
+/// for which no restore was begun.
 pub(super) async fn probe(client: &KvClient) -> Result<(), ClientError> {
     client.restore_step(&RestoreStep::catalog(RestoreId::random(), BackupCatalog::default())).await.map(drop)
 }

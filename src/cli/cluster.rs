@@ -31,7 +31,8 @@ pub(super) async fn status(
     } else {
         let detail = reach.complete(&status.detail);
         let lost = LostMembers::of(overview);
-        // The lost members explain why there is no leader, so the node's further remarks go below the table.
+        // If there is no leader and some members are unreachable, the warning about those members explains why. So only the
+        // first part of the node's status text is printed at the top, and the rest goes below the table.
         let is_explained = lost.is_some() && status.state == NodeState::NoLeader;
         let (headline, remarks) = detail.split_once("; ").filter(|_| is_explained).unwrap_or((&detail, ""));
         print_state(terminal, status, headline)?;
@@ -74,7 +75,7 @@ fn print_state(terminal: &mut Terminal<'_>, status: &ClusterStatus, detail: &str
 fn print_summary(terminal: &mut Terminal<'_>, status: &ClusterStatus) -> Result<(), CliError> {
     let ClusterStatus { term, revision, compacted_revision, .. } = status;
     let cluster = status.cluster_id.map_or_else(|| "none".to_owned(), |id| id.to_string());
-    // A node remembers its last leader until another one is elected.
+    // Show no leader in the state `NoLeader`. The node still names its last leader there, until another one is elected.
     let leader = status.leader.filter(|_| status.state != NodeState::NoLeader);
     let leader = leader.map_or_else(|| "none".to_owned(), |id| id.to_string());
     let version = status.cluster_version.map_or_else(String::new, |version| format!("version {version}, "));
@@ -125,7 +126,8 @@ pub(super) async fn member(
 
 /// The voters that remain after a demotion.
 async fn voters_without(client: &KvClient, demoted: &[MemberRef]) -> Result<BTreeSet<NodeId>, CliError> {
-    // A read makes the node catch up, so that its list has the newest voters. An operator may lack the permission to read.
+    // A linearizable read makes the node catch up, so that the member list fetched below has the current voters. A refusal of
+    // the read is ignored, because an operator may lack the permission to read keys.
     if let Err(error) = client.read(RangeRequest::get("\0")).await
         && error.is_unavailable()
     {
@@ -137,7 +139,8 @@ async fn voters_without(client: &KvClient, demoted: &[MemberRef]) -> Result<BTre
     let demoted = demoted.iter().map(|member| names::find(&members, member));
     let demoted = demoted.collect::<Result<BTreeSet<_>, _>>()?;
     if !demoted.is_subset(&voters) && !demoted.is_disjoint(&voters) {
-        // The cluster refuses to demote a learner that is about to get a vote, but only in a request that demotes no voter.
+        // `demoted` has both voters and learners. The cluster refuses to demote a learner that is about to be promoted, but only
+        // if the request demotes no voter. So first send the voters unchanged, to trigger that check.
         client.set_voters(voters.clone()).await?;
     }
     Ok(&voters - &demoted)
@@ -178,8 +181,8 @@ async fn transfer_leader(
     Ok(Exit::Done)
 }
 
-/// Returns the healthy voter with the highest priority, if that is above the leader's. Returns `None` if the node
-/// cannot report the priorities.
+/// Returns the healthy voter with the highest `leader_priority`, if that priority is higher than that of `leader`. Also returns
+/// `None` if the queried node cannot report the priorities.
 async fn preferred_to(client: &KvClient, leader: NodeId) -> Option<NodeId> {
     let members = client.diagnose().await.ok()?.members;
     let voters = members.iter().filter(|member| member.is_healthy && member.role != Role::Learner);
@@ -231,7 +234,8 @@ fn print_members(terminal: &mut Terminal<'_>, status: &ClusterStatus) -> Result<
     terminal.table(&header, status.members.iter().map(row))
 }
 
-/// A member's client address. No client can connect to a wildcard, so an address of the member's machine takes its place.
+/// Returns the address at which clients can reach a member. If the member listens on a wildcard such as `0.0.0.0`, to which no
+/// client can connect, one of its machine's IP addresses is used instead.
 fn client_address(member: &Member) -> Option<String> {
     let listens = member.http_addr?;
     if !listens.ip().is_unspecified() {
@@ -257,8 +261,8 @@ fn print_membership(terminal: &mut Terminal<'_>, changed: &MembershipChanged) ->
     terminal.line(&format!("learners: {}", ids(&changed.learners)))
 }
 
-/// Refuses to bootstrap a node without a cluster if a cluster has answered at its address before. Such a node has
-/// most likely lost its data directory.
+/// Refuses `aspen init` on a node that belongs to no cluster, if a cluster has answered at the same address before. Such a node
+/// has most likely lost its data directory.
 pub(super) async fn refuse_second_cluster(client: &KvClient, address: &Address) -> Result<(), CliError> {
     let Some(known) = client.cluster_id() else { return Ok(()) };
     match client.status().await? {
@@ -278,8 +282,8 @@ pub(super) async fn init(
 ) -> Result<Exit, CliError> {
     let status = client.init().await?;
     if let (Some(known), Some(cluster_id)) = (known, status.cluster_id) {
-        // This replaces any cluster ID that is remembered for the address. It fails without a writable home, which is
-        // harmless.
+        // Remember the new cluster's ID for this address, in place of any earlier ID. This fails if the home directory is not
+        // writable, which is harmless.
         known.note(address, cluster_id).ok();
     }
     if terminal.is_json() {

@@ -1,7 +1,7 @@
-//! `aspen connect`: opens the cluster's client port on this machine.
+//! `aspen connect`: opens a port on this machine that tunnels to the cluster's client API.
 //!
-//! Each ticket has a directory with the client's key and the last known members, so that the same command works after
-//! the ticket has expired and after all of its members were replaced.
+//! For each ticket, the command keeps a directory with the client's key and the last known members. So the same command line
+//! still works after the ticket has expired, and after all members that the ticket names have been replaced.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::os::unix::fs::DirBuilderExt;
@@ -26,7 +26,7 @@ const FIRST_CONNECTION_TIMEOUT: Duration = Duration::from_secs(15);
 /// Largest ticket file. It leaves ample space for comments.
 const TICKET_FILE_MAX_BYTES: u64 = 1024 * 1024;
 
-/// The file with the last known members, as a ticket without a secret.
+/// The name of the file that stores the last known members. It has the format of a ticket, but contains no secret.
 const MEMBERS_FILE: &str = "members";
 
 /// The systemd credential that is used in place of `--key-file`.
@@ -121,12 +121,12 @@ fn lock_key(args: &ConnectArgs, dir: &Path) -> Result<(Identity, File), ConnectE
     let file = File::open(&path).map_err(|source| ConnectError::State { path: path.clone(), source })?;
     match file.try_lock() {
         Err(TryLockError::WouldBlock) => Err(ConnectError::Running { path }),
-        // Some file systems have no locks.
+        // Continue if locking fails with an I/O error, because some file systems do not support locks.
         Ok(()) | Err(TryLockError::Error(_)) => Ok((identity, file)),
     }
 }
 
-/// Adds the members of the last run, and their addresses, to those of the ticket.
+/// Adds to `ticket` the members and addresses that the previous run of `aspen connect` saved in `dir`.
 fn recall_members(dir: &Path, ticket: &mut ClientTicket) {
     let saved =
         fs::read_to_string(dir.join(MEMBERS_FILE)).ok().and_then(|text| text.parse::<ClientTicket>().ok());

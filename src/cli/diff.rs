@@ -17,7 +17,8 @@ use crate::output::Terminal;
 /// Unchanged lines that are shown on each side of a change, as by `diff -u`.
 const CONTEXT_COUNT: usize = 3;
 
-/// After this time, the rest of a difference is shown as removed and added. It stays correct, but is not the shortest.
+/// Longest search for the shortest diff. After this time, the remaining old lines are shown as removed and the remaining new
+/// lines as added. That diff is still correct, only longer.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Prints the difference between two values. `None` means that the key does not exist on that side.

@@ -1,8 +1,8 @@
 //! `aspen edit`: changes a value in the user's editor.
 //!
 //! # Invariants
-//! - The value is stored only if the key is still as it was read. It keeps its lease.
-//! - The edited file is deleted only if its text is stored, unchanged or empty.
+//! - The new value is stored only if the key has not changed since it was read. The key keeps its lease.
+//! - The edited file is deleted only if its text was stored in the cluster, is unchanged, or is empty.
 
 use std::ffi::OsString;
 use std::fs::{self, Permissions};
@@ -100,7 +100,7 @@ async fn run_editor(path: &Path) -> Result<(), CliError> {
     let editor = named.find(|editor| !editor.trim().is_empty()).unwrap_or_else(|| "vi".to_owned());
     // Ctrl-C and Ctrl-\ are meant for the editor, and must not end this process.
     let _caught = (signal(SignalKind::interrupt())?, signal(SignalKind::quit())?);
-    // As in git, the variable is a shell command, such as `code --wait`.
+    // As in git, the environment variable that names the editor holds a shell command, such as `code --wait`.
     let script = format!("trap : INT QUIT; {editor} \"$1\"");
     let status = Command::new("/bin/sh")
         .args(["-c", &script, "sh"])
@@ -121,8 +121,8 @@ fn read_draft(terminal: &mut Terminal<'_>, old: &KeyValue, path: &Path) -> Resul
     Ok(without_additions(&old.value, &saved).to_vec())
 }
 
-/// Removes what editors add by themselves: a byte order mark, and a final line end. A new value of several lines
-/// keeps its final line end.
+/// Removes from the `saved` text what editors add by themselves: a byte order mark and a final newline, unless the `old` value
+/// had them too. The final newline is also kept if `old` is empty and the text has several lines.
 fn without_additions<'a>(old: &[u8], saved: &'a [u8]) -> &'a [u8] {
     let byte_order_mark = "\u{feff}".as_bytes();
     let text =

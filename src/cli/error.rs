@@ -33,7 +33,7 @@ const TOKEN_ACTION: &str =
 /// The advice if the token file holds a ticket.
 const TICKET_ACTION: &str = "get a token from `aspen client add NAME --token` on a member. A client ticket opens a tunnel instead, with `aspen connect --ticket-file FILE`";
 
-/// The advice while authentication is on.
+/// The advice that is printed with a rejected login or token if the cluster has user authentication enabled.
 const USER_ACTION: &str = "log in with --user NAME and that user's current password, or pass the token of the node or a client with --token-file FILE";
 
 /// How a command ended.
@@ -71,7 +71,7 @@ impl From<Exit> for ExitCode {
 
 impl From<ExitStatus> for Exit {
     fn from(status: ExitStatus) -> Self {
-        // Shells report a command that a signal has ended in the same way.
+        // If a signal has killed the command, the exit code is 128 plus the signal's number, as in shells.
         match status.code().or_else(|| Some(128 + status.signal()?)) {
             Some(0) => Self::Done,
             code => Self::Command(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX)),
@@ -129,7 +129,8 @@ pub(super) enum CliError {
     AmbiguousName { wanted: String, members: String },
     #[error("a backup is binary, and standard output is a terminal")]
     BackupToTerminal,
-    /// Unlike other output, a backup has failed if its reader goes away.
+    /// A backup could not be written to the standard output. This is an error even if the reader has only closed the pipe, which
+    /// other commands do not treat as a failure.
     #[error("the backup is incomplete, because standard output cannot be written: {0}")]
     BackupCutOff(io::Error),
     #[error(
@@ -288,13 +289,14 @@ impl CliError {
         }
     }
 
-    /// Names the cause of a refused token if its file holds a ticket.
+    /// If this error says that the token was refused, checks whether `token_file` holds a ticket instead of a token. If so,
+    /// returns an error that names this mistake.
     pub(super) fn explain_ticket(self, token_file: Option<PathBuf>) -> Self {
         let is_refused = match &self {
             Self::Client(error) => matches!(error.code(), "unauthorized" | "unauthenticated"),
             _ => false,
         };
-        // A pipe cannot be read a second time.
+        // Only a regular file is checked, because a pipe cannot be read a second time.
         let Some(path) = token_file.filter(|path| is_refused && path.is_file()) else { return self };
         if std::fs::read_to_string(&path).is_ok_and(|text| is_ticket(&text)) {
             return Self::TicketAsToken { path, source: Box::new(self) };
@@ -516,7 +518,7 @@ impl CliError {
     }
 }
 
-/// Whether the only address is on this machine, and nothing listens there.
+/// Whether the client has tried only one address, which is on this machine, and nothing listens there.
 fn is_refused_locally(error: &ClientError) -> bool {
     let ClientError::Unreachable { tried, reason, outcome_unknown: None, .. } = error else { return false };
     reason.contains(&rustix::io::Errno::CONNREFUSED.to_string())

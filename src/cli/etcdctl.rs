@@ -27,7 +27,8 @@ use super::hints::Words;
 /// The hint for a rejected command line, if it has the syntax of `etcdctl`.
 pub(super) fn hint(arguments: &[OsString]) -> Option<String> {
     let (connection, rest) = Connection::split_off(arguments);
-    // `restore` and `undo` have a `--key` of their own, without which the suggested command would change other keys too.
+    // Give no hint for `restore` or `undo` with `--key`. There, the flag selects the keys to change, and is not etcdctl's TLS
+    // key. A suggested command that lost the flag would change other keys too.
     let has_key = arguments.iter().any(|word| word.as_encoded_bytes().starts_with(b"--key"));
     if has_key && rest.iter().any(|word| word == "restore" || word == "undo") {
         return None;
@@ -47,7 +48,8 @@ pub(super) fn hint(arguments: &[OsString]) -> Option<String> {
         Equivalent::Aspen(words) if !connection.needs_etcdctl() => connection.aspen(&words),
         _ => call.and_then(|call| connection.etcdctl(&call.words()?)),
     };
-    // With its password hidden, the command would do something else when it is pasted.
+    // Suggest no command that contains something like a password. That text would be hidden when the hint is printed, so the
+    // pasted command would do something else.
     let command = command.filter(|command| {
         printable::without_passwords(&printable::without_passwords_of_arguments(command)) == *command
     });
@@ -55,7 +57,8 @@ pub(super) fn hint(arguments: &[OsString]) -> Option<String> {
         lines.push("If the file holds a client's token, replace root with the client's name.".to_owned());
     }
     lines.extend(command.map(|command| match command.contains(PLACEHOLDER) {
-        // Pasted as it is, the command could delete or overwrite other keys.
+        // The command contains a placeholder, so it is printed as a shell comment. Run with the placeholder in it, it could
+        // delete or overwrite the wrong keys.
         true => {
             format!("Put your own text in place of {PLACEHOLDER}, and remove the #.\nTry:\n  # {command}")
         }

@@ -83,7 +83,7 @@ pub(super) struct Reach(Vec<(&'static str, OsString)>);
 impl Reach {
     pub(super) fn of(globals: &Globals) -> Self {
         let addresses: Vec<_> = globals.addr.iter().map(ToString::to_string).collect();
-        // What follows a colon may be a password.
+        // A user name with a colon may be `NAME:PASSWORD`, so a placeholder is shown instead.
         let user = globals.user.as_deref().map(|user| if user.contains(':') { "NAME" } else { user });
         let flags = [
             ("--addr", (!addresses.is_empty()).then(|| OsString::from(addresses.join(",")))),
@@ -96,8 +96,8 @@ impl Reach {
             ("--cert-key", globals.cert_key.clone().map(Into::into)),
         ];
         let given = flags.into_iter().filter_map(|(flag, value)| Some((flag, value?)));
-        // A systemd unit's credentials exist only while it runs, so a user who copies a command from its journal
-        // cannot use them.
+        // Omit flags that name a systemd credential file. Such a file exists only while its unit runs, so a user who copies the
+        // command from the unit's journal could not use it.
         Self(given.filter(|(_, value)| !value.as_bytes().starts_with(b"/run/credentials/")).collect())
     }
 
@@ -106,7 +106,7 @@ impl Reach {
         self.program_except(&[]).then(command.as_slice()).to_string()
     }
 
-    /// Adds the flags to the commands that a message has between backquotes.
+    /// Adds the user's connection flags, such as `--addr`, to the `aspen` commands that `message` suggests in backticks.
     pub(super) fn complete(&self, message: &str) -> String {
         let parts: Vec<&str> = message.split('`').collect();
         let parts = parts.iter().enumerate().map(|(number, part)| match part.strip_prefix("aspen ") {
@@ -127,7 +127,9 @@ impl Reach {
         let words = match &words[..] {
             // `init` takes one address, and only the user knows which.
             ["init", ..] if !several.is_empty() => [&["--addr", "NODE_ADDRESS"], &words[..]].concat(),
-            // A cluster's ID must be confirmed for all of its addresses. The local node needs none, and is reached as before.
+            // The suggested command confirms a cluster ID at one address. Drop that `--addr`, so that the user's own flags
+            // apply: the ID must be confirmed for all of the cluster's addresses. If the user gave no `--addr`, the command
+            // reaches the local node without one, as before.
             ["--addr", one, rest @ ..]
                 if (several.contains(one) || addresses.is_none())
                     && rest.first() == Some(&"--cluster-id") =>
@@ -139,21 +141,23 @@ impl Reach {
         format!("{} {}", self.program_except(&words), words.join(" "))
     }
 
-    /// The name of the program, and the flags that are not among `present`.
+    /// Returns `aspen` followed by the user's connection flags, except those that are already in `present`.
     fn program_except(&self, present: &[&str]) -> Words {
         let missing = self.0.iter().filter(|(flag, _)| !present.contains(flag));
         missing.fold(Words::of(&["aspen"]), |words, (flag, value)| words.flag(flag, Some(value)))
     }
 }
 
-/// Whether a suggested command should get the user's flags. It should not if it is only the name of a command, if it
-/// is `aspen ticket`, which is run on the new node, or if the `following` text says on which node to run it.
+/// Whether the user's connection flags should be added to a suggested command. They are not added in these cases:
+/// - `command` is only a command's name, without its required arguments.
+/// - It is `aspen ticket`, which is run on the new node, or is listed in `FOR_ELSEWHERE`.
+/// - `following`, the text after the command, says on which node to run it.
 fn is_for_same_cluster(command: &str, following: Option<&&str>) -> bool {
     let names_a_node = command != "init" && following.is_some_and(|text| text.starts_with(" on "));
     if names_a_node || command == "ticket" || FOR_ELSEWHERE.iter().any(|start| command.starts_with(start)) {
         return false;
     }
-    // A placeholder such as ID is not a valid value.
+    // An invalid value is accepted here, because a suggested command may contain a placeholder such as `ID`.
     let parsed = Words::of(&shlex::split(command).unwrap_or_default()).parse::<Cli>();
     parsed.err().is_none_or(|error| error.kind() == ErrorKind::ValueValidation)
 }

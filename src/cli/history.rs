@@ -1,4 +1,4 @@
-//! `aspen history`: the changes in the cluster, a chain or a backup.
+//! `aspen history`: lists past changes of keys, from the cluster, a backup chain or a single backup.
 
 use aspen_backup::Error;
 use aspen_backup::chain::is_chain;
@@ -86,7 +86,8 @@ impl Listing<'_, '_> {
 
     async fn of_backup(&mut self, stored: &Stored<'_>, selection: Selection) -> Result<(), CliError> {
         let HistoryArgs { from, since, rev, at, .. } = *self.args;
-        // A single backup refuses any time or revision.
+        // A single backup, unlike a chain, cannot be read at a chosen time or revision. Any such flag is passed on only so that
+        // it is refused.
         let source = stored.verified(self.terminal, rev.or(from), at.or(since), &selection)?;
         history::of_backup(Rows::of_backup(&source, selection)?, |event| self.add(event)).await
     }

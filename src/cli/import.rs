@@ -1,11 +1,14 @@
 //! `aspen import`: copies a running etcd as of one revision, and then mirrors its changes until it is interrupted.
 //!
-//! The source is read twice: first to check that everything fits, and then to send it as a restore that keeps revisions.
+//! The source etcd is read twice. The first pass checks that everything fits into the cluster. The second sends the data as a
+//! restore that keeps the source's revision numbers.
 //!
 //! # Invariants
-//! - The cluster gets all keys or none, unless it lacks such restores ([`plain`]).
+//! - The cluster gets all keys or none. The exception is a cluster that does not support such a restore, and is filled by
+//!   ordinary writes ([`plain`]).
 //! - No key that a client has written in the cluster is overwritten.
-//! - Memory holds one page or one revision of the source, and its leases, users and roles, however many keys it has.
+//! - However many keys the source has, memory holds only one page of keys or one revision's changes, and the source's leases,
+//!   users and roles.
 
 mod check;
 mod follow;
@@ -156,8 +159,8 @@ struct Staged {
 }
 
 async fn stage(client: &KvClient, source: &SourceStore<'_>, id: RestoreId) -> Result<Staged, CliError> {
-    // The revision is read before the leases are listed. A lease that is granted too late for the list then has no
-    // key in the copy.
+    // Read the revision to copy before listing the leases. A lease that is granted too late to be listed is then newer than that
+    // revision, so no copied key can be attached to it.
     let revision = source.revision().await?;
     let users = Users::read(source).await?;
     let listed = source.optional(source.lease_ids().await)?.unwrap_or_else(|error| {
@@ -178,7 +181,8 @@ async fn stage(client: &KvClient, source: &SourceStore<'_>, id: RestoreId) -> Re
         for kv in page {
             let lease = kv.lease.cast_unsigned();
             if lease != 0 && !ttls_s.contains_key(&lease) {
-                // The lease was not listed, probably because it has ended since that revision.
+                // The key's lease is missing from the source's list of leases, probably because it ended after the revision that
+                // is copied.
                 ttls_s.insert(lease, source.lease_ttl_s(lease).await?.unwrap_or(TTL_MIN_S));
             }
             let row = BackupRow {

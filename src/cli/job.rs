@@ -1,7 +1,7 @@
-//! A command that `aspen lock` or `aspen watch` runs, together with the processes that it starts.
+//! A job: a command that `aspen lock` or `aspen watch` runs, together with the processes that it starts.
 //!
-//! These processes are found in `/proc`, by their parents or by an environment variable that they inherit. A process
-//! group of their own would take the terminal away from them.
+//! The job's processes are found in `/proc`, by their parents or by an environment variable that they inherit. They are not put
+//! into a separate process group, because they would then lose the terminal.
 
 mod witness;
 
@@ -26,8 +26,8 @@ pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause between two checks whether signalled processes have exited.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How often a signal is sent if no process may miss it. A process can start another one between being found and
-/// getting the signal.
+/// How many times a signal is sent if every process of the job must get it. Once is not enough, because a process can start a
+/// child after it was found and before it gets the signal.
 const ROUNDS_MAX_COUNT: usize = 10;
 
 /// Longest expected delay, on a busy machine, between the sending of a signal and its handling in this process.
@@ -36,19 +36,21 @@ const CATCH_DELAY_MAX: Duration = Duration::from_millis(250);
 /// The unit of a process's start time in `/proc`, on all architectures that Aspen supports.
 const TICK_MS: u64 = 10;
 
-/// A process of the job runs as another user, as under `sudo`.
+/// The error for a process of the job that cannot be signalled, because it runs as another user, as under `sudo`. It holds the
+/// process ID.
 #[derive(Debug, thiserror::Error)]
 #[error("its process {0} still runs, and this user has no permission to signal it")]
 pub(super) struct Denied(i32);
 
 pub(super) struct Job {
     child: Child,
-    /// The witness starts after the command, so any signal that ends the witness was sent when the command already
-    /// existed.
+    /// An idle shell that shows whether a signal was sent to the job too, and not only to this process. It is started after the
+    /// command, so a signal that kills it was sent while the command already existed.
     witness: Witness,
     /// The environment variable that identifies the job's processes, as `NAME=VALUE`.
     marker: String,
-    /// The processes that the job had at its last signal. They stay known when their parents end.
+    /// The job's processes as they were found when the last signal was handled. The list keeps them known even after their
+    /// parents have exited.
     found: Vec<Process>,
     has_got_sigterm: bool,
     command_ended_at: Option<Instant>,
@@ -80,8 +82,8 @@ impl Job {
         }
         let ended_at = *self.command_ended_at.get_or_insert_with(Instant::now);
         while self.found.iter().any(Process::is_running) {
-            // Processes that outlive the command get SIGTERM. For example, the background steps of a shell script
-            // ignore SIGINT.
+            // Send SIGTERM to processes that still run some time after the command has ended. For example, the background steps
+            // of a shell script ignore SIGINT, and so survive it.
             if !self.has_got_sigterm && ended_at.elapsed() >= STOP_TIMEOUT {
                 self.signal(Signal::TERM).ok();
             }
@@ -90,30 +92,32 @@ impl Job {
         Ok(status)
     }
 
-    /// Passes on a signal that this process has caught, unless the job has got it too. A second signal would interrupt the
-    /// cleanup that the first one has started.
+    /// Forwards to the job a signal that this process has caught, unless the sender has signalled the job too. Getting the
+    /// signal twice would interrupt the cleanup that the job began the first time.
     pub(super) async fn forward(&mut self, caught: Caught) -> Result<(), Denied> {
         let signal = caught.signal;
         if [Signal::USR1, Signal::USR2].contains(&signal) {
-            // Only the command knows what these mean. They would kill most of its descendants.
+            // SIGUSR1 and SIGUSR2 go only to the command itself, which alone knows what they mean. They would kill most of its
+            // descendants.
             return self.child.id().map_or(Ok(()), |id| kill(id.cast_signed(), signal));
         }
         let uptime = Duration::try_from(clock_gettime(ClockId::Boottime)).expect("the boot is in the past");
         let cleanup_until = Instant::now() + STOP_TIMEOUT;
-        // The command may end by the signal, and its descendants are hard to find after that.
+        // Find the job's processes now. The signal may kill the command, and its descendants are hard to find after that.
         self.find_processes(|_| {});
         if !(self.witness.has_got_signal().await || caught.is_from_keyboard) {
             return self.signal(signal);
         }
         self.has_got_sigterm |= signal == Signal::TERM;
-        // The signal may have reached only this process group. For example, `timeout` leaves that group.
+        // The job has got the signal too, but perhaps only those of its processes that share this process's group. The others
+        // get it below. For example, `timeout` moves to a group of its own.
         let own_group = Process::read(std::process::id().cast_signed()).map(|own| own.group);
         self.found.sort_by_key(|process| process.start_time);
         for process in self.found.clone() {
             let has_missed_it = Some(process.group) != own_group;
             let is_new = Duration::from_millis(process.start_time * TICK_MS) + CATCH_DELAY_MAX > uptime;
-            // A descendant that started at about the time of the signal may be cleaning up, so it gets time to finish
-            // first.
+            // A descendant that started at about the time of the signal may be part of the job's cleanup. Give it time to finish
+            // before it is signalled.
             if has_missed_it && is_new && self.child.id() != Some(process.id.cast_unsigned()) {
                 timeout_at(cleanup_until, self.wait()).await.ok();
             }
@@ -140,8 +144,8 @@ impl Job {
 
     /// Sends SIGKILL, SIGSTOP or SIGCONT to all processes, also to those that begin meanwhile.
     pub(super) fn force(&mut self, signal: Signal) -> Result<(), Denied> {
-        // These signals also find the job's daemons. The list is restored, so that `wait` does not wait for them
-        // after a suspension.
+        // Sending a signal adds all of the job's processes to `found`, including daemons that it started on purpose. Restore the
+        // list afterwards, so that `wait` does not wait for those daemons after the job was suspended and resumed.
         let awaited = self.found.clone();
         let sent = (1..ROUNDS_MAX_COUNT).fold(self.signal(signal), |_, _| self.signal(signal));
         self.found = awaited;
@@ -153,13 +157,13 @@ impl Job {
         let command = self.child.id().map(u32::cast_signed);
         let known = std::mem::take(&mut self.found);
         let mut others: Vec<_> = Process::all().collect();
-        // `/proc` may hide the command.
+        // Add the command itself if `/proc` does not list it, since `/proc` may hide processes.
         if let Some(id) = command.filter(|id| others.iter().all(|process| process.id != *id)) {
             others.push(Process { id, parent: 0, group: 0, start_time: 0 });
         }
         self.take_trees(&mut others, &mut visit, |process| Some(process.id) == command);
         self.take_trees(&mut others, &mut visit, |process| known.iter().any(|known| known.is(process)));
-        // The search by the variable comes last, because reading the environment of a stuck process can block.
+        // Search for the marker variable last, because reading the environment of a stuck process can block.
         let own_start = Process::read(std::process::id().cast_signed()).map_or(0, |own| own.start_time);
         let marker = self.marker.clone();
         self.take_trees(&mut others, &mut visit, |process| {
@@ -167,7 +171,8 @@ impl Job {
         });
     }
 
-    /// Takes the chosen processes and their descendants out of `others`, and visits them.
+    /// Moves the processes that match `is_chosen`, and all their descendants, from `others` to `self.found`. Calls `visit` with
+    /// the ID of each.
     fn take_trees(
         &mut self,
         others: &mut Vec<Process>,
@@ -185,7 +190,8 @@ impl Job {
     /// Sends SIGTERM to all processes, and kills those that still run at the given time.
     pub(super) async fn end_by(&mut self, at: Instant) -> Result<(), Denied> {
         if !self.has_got_sigterm {
-            // A process that cannot be signalled may still end by itself, or by `sudo`, which passes the signal on.
+            // Ignore a failure here. A process that cannot be signalled may still exit by itself, or get the signal from `sudo`,
+            // which forwards it.
             self.signal(Signal::TERM).ok();
         }
         timeout_at(at, self.wait()).await.ok();
@@ -195,7 +201,8 @@ impl Job {
 
 /// Starts a process that gets SIGTERM if this process dies.
 ///
-/// The closure also rules out `posix_spawn`, in which Ctrl-Z could suspend the child before its `exec`, and so block this process.
+/// Setting a `pre_exec` closure also keeps the standard library from using `posix_spawn`. With `posix_spawn`, Ctrl-Z could
+/// suspend the child before its `exec`, which would block this process.
 pub(super) fn spawn(command: &mut Command) -> io::Result<Child> {
     // SAFETY: The closure makes one system call. It neither allocates nor takes a lock.
     #[expect(unsafe_code, reason = "only the child itself can ask for this signal")]

@@ -49,8 +49,8 @@ pub(super) async fn put(
         Ok(_) => Err(CliError::KeyExists { key: readable(&key) }),
         Err(error) => Err(explain_id(error, args.lease.unwrap_or(0)).into()),
     };
-    // The new lease is revoked only if the put was refused. Otherwise, revoking could delete a key that was written,
-    // or wait for a cluster that is down.
+    // Revoke the lease that was granted for `--ttl` only if the put was certainly refused. After other errors, the put may have
+    // succeeded, and revoking would delete its key. Or the cluster may be down, and revoking would wait for it.
     let is_refused = |error: &CliError| !matches!(error.exit(), Exit::OutcomeUnknown | Exit::Unavailable);
     if granted.is_some() && result.as_ref().is_err_and(is_refused) {
         client.revoke_lease(lease).await.ok();
@@ -124,7 +124,7 @@ pub(super) async fn txn(
 ) -> Result<Exit, CliError> {
     let text = read_input(&args.file, terminal, limits::RequestLimits::CEILING.json_max_bytes())?;
     let form: TxnForm = aspen_client::text::from_json(&text).map_err(|error| {
-        // In the format of etcdctl, each line begins with a word.
+        // Input that is not JSON and begins with a word is probably in the text format of `etcdctl txn`, and gets its own error.
         match text.trim_ascii_start().first() {
             Some(b'a'..=b'z') if error.is_syntax() => CliError::TxnAsText(error),
             _ => CliError::Txn(error),
@@ -211,7 +211,7 @@ pub(super) async fn compact(
     }
 
     let reply = match client.compact(Revision::from(signed(revision))).await {
-        // A node of release 0.1.1 refuses a compaction that has nothing left to do.
+        // A node of release 0.1.1 returns an error if the history is already compacted that far. Treat that as a success.
         Err(ClientError::Refused { error, .. }) if error.code == "compacted" => {
             Reply { revision: signed(client.health().await?.revision), ..Reply::default() }
         }

@@ -73,7 +73,8 @@ async fn keep_alive(
     }
 }
 
-/// Extends the advice for an unknown lease whose ID has only digits, and so may be a decimal one from JSON.
+/// If `error` says that the lease `id` is unknown and the ID was typed with digits only, extends the error's advice. The user
+/// may have copied a decimal ID from JSON output, but arguments are hexadecimal.
 pub(super) fn explain_id(mut error: ClientError, id: u64) -> ClientError {
     if let ClientError::Refused { error, .. } = &mut error
         && error.code == "lease_not_found"

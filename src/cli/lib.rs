@@ -1,8 +1,8 @@
-//! The command line `aspen`: the client library for people and for scripts.
+//! The commands of the `aspen` binary, which make the client library available to people and scripts.
 //!
-//! Results go to the standard output, as a table or, with `--json`, as JSON; errors go to the standard
-//! error, and the exit code shows the kind of error. `aspen` remembers which cluster answers at each address
-//! ([`KnownClusters`]), so that it notices if another cluster answers there later.
+//! Results go to the standard output, as a table or, with `--json`, as JSON. Errors go to the standard error, and the exit code
+//! shows the kind of error. `aspen` remembers which cluster answers at each address ([`KnownClusters`]), so that it notices if
+//! another cluster answers there later.
 
 mod access;
 mod args;
@@ -86,7 +86,8 @@ async fn run_command(mut cli: Cli, known: Option<KnownClusters>, mut terminal: T
     if json {
         terminal.colours = Colours::OF_JSON;
     }
-    // With `--json`, the standard error holds one document, so a warning must wait for the outcome.
+    // With `--json`, the standard error must hold at most one JSON document. So the warnings are held back, and printed only if
+    // the command ends without an error.
     let ignored_user = password::ignored_user_warning(&cli.globals).filter(|_| cli.command.logs_in());
     let warnings: Vec<_> = ignored_user.into_iter().chain(mistakes::find(&cli.command)).collect();
     if !json {
@@ -94,7 +95,8 @@ async fn run_command(mut cli: Cli, known: Option<KnownClusters>, mut terminal: T
     }
     // With `--user`, no token is sent.
     let token_file = cli.globals.token_file.clone().filter(|_| cli.globals.user.is_none());
-    // After a recovery, the addresses may be known for different clusters. That must not stop a command that reads only a backup.
+    // Ignore the remembered cluster IDs if the command contacts no node, for example if it reads only a backup. After a
+    // recovery, the addresses may be remembered with different IDs, and that error must not stop such a command.
     let known = known.filter(|_| cli.command.uses_addresses());
     let result = match client_for(&mut cli, known.clone(), &mut terminal).await {
         Ok(client) => dispatch(cli, &client, known.as_ref(), &mut terminal).await,
@@ -140,7 +142,8 @@ async fn client_for(
     let warning = match client.log_in().await {
         Ok(Some(_)) => return Ok(client),
         Ok(None) => "warning: authentication is disabled, so the user's password and roles are not checked",
-        // A node needs a quorum to confirm that authentication is disabled.
+        // Without a quorum, the login can fail even if authentication is disabled, because a node needs a quorum to confirm
+        // that. `status` and `doctor` then run without the login.
         Err(error) if is_diagnostic && matches!(error.code(), "no_quorum" | "timeout") => {
             globals.login = None;
             client = client_with(globals, None, known)?;
@@ -158,7 +161,8 @@ fn token_of(globals: &Globals) -> Result<Option<HttpToken>, CliError> {
     match &globals.token_file {
         _ if globals.login.is_some() => Ok(None),
         Some(path) => Ok(Some(HttpToken::read(path)?)),
-        // The node's token goes to no other address, and does not override the user of a certificate.
+        // By default, use the local node's own token, but only for requests to that node. With `--cert`, send no token, because
+        // it would override the user that the certificate identifies.
         None if globals.cert.is_none() => Ok(globals.local_node().and_then(|node| node.token())),
         None => Ok(None),
     }
@@ -284,7 +288,7 @@ async fn dispatch(
 }
 
 fn print_completion(terminal: &mut Terminal<'_>, shell: clap_complete::Shell) -> Result<Exit, CliError> {
-    // The generator panics if it cannot write.
+    // Generate the completion script into memory, because the generator panics if a write fails.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Cli::command(), "aspen", &mut script);
     terminal.stdout.write_all(&script)?;

@@ -17,7 +17,7 @@ use serde::Deserialize;
 /// The settings of the systemd unit.
 const SETTINGS_FILE: &str = "/etc/aspen/aspen.toml";
 
-/// The token that systemd has passed to that unit, from wherever it is kept. Only root can read it.
+/// The file in which systemd gives the node's token to `aspen.service`, wherever the original is kept. Only root can read it.
 const TOKEN_CREDENTIAL: &str = "/run/credentials/aspen.service/http-token";
 
 /// Largest settings file that a node accepts.
@@ -43,7 +43,7 @@ impl LocalNode {
         Self::read(&Self::settings_file())
     }
 
-    /// Whether the local node is that of the systemd unit.
+    /// Whether the local node is the one that systemd runs as `aspen.service`, judging by the path of its settings file.
     pub fn is_of_unit() -> bool {
         Self::settings_file() == Path::new(SETTINGS_FILE)
     }
@@ -78,13 +78,13 @@ impl LocalNode {
         self.tls_cert.is_some()
     }
 
-    /// The node's Unix socket, if its port demands a client certificate.
+    /// Returns the address of the node's Unix socket if its TCP port requires a client certificate, and otherwise `None`.
     pub fn socket_instead_of_port(&self) -> Option<Address> {
         let path = self.unix_socket.as_ref().filter(|path| self.client_ca.is_some() && path.is_absolute())?;
         format!("unix://{}", path.to_str()?).parse().ok()
     }
 
-    /// Whether an address leads to the node's port, and to no other.
+    /// Whether a connection to `address` is certain to reach this node's client port.
     pub fn listens_at(&self, address: &Address) -> bool {
         let own = self.http_addr();
         let is_own = |addr: SocketAddr| {
@@ -94,7 +94,8 @@ impl LocalNode {
         if let Ok(addr) = address.authority().parse() {
             return is_own(addr);
         }
-        // A name may resolve differently when the client connects, which only TLS would notice.
+        // `address` has a host name, which may resolve to another machine when the client connects. Only TLS would notice that,
+        // so a name is accepted only with TLS.
         let is_verified = self.has_tls() && address.has_tls();
         is_verified && address.authority().to_socket_addrs().is_ok_and(|mut all| all.all(is_own))
     }
@@ -108,22 +109,24 @@ impl LocalNode {
     pub fn address(&self) -> Address {
         let mut addr = self.http_addr();
         if addr.ip().is_unspecified() {
-            // `[::]` also serves IPv4, and many containers have no `::1`.
+            // The node listens on all interfaces, so connect to 127.0.0.1. This works for `[::]` too, which also serves IPv4,
+            // whereas many containers have no `::1`.
             addr.set_ip(Ipv4Addr::LOCALHOST.into());
         }
         let scheme = if self.has_tls() { "https" } else { "http" };
         format!("{scheme}://{addr}").parse().expect("a socket address with a port is valid")
     }
 
-    /// The address for a client that checks the names in the certificate.
+    /// The node's address for a client that verifies the host name in the TLS certificate. It is the first advertised `https://`
+    /// URL if the node has TLS and such a URL, and otherwise the address on which the node listens.
     pub fn certified_address(&self) -> Address {
         let mut advertised = self.advertise_client_urls.iter().filter_map(|url| url.parse().ok());
         advertised.find(Address::has_tls).filter(|_| self.has_tls()).unwrap_or_else(|| self.address())
     }
 }
 
-/// Whether an address belongs to this machine. For such a destination, the kernel chooses the same address as the
-/// source. Connecting a UDP socket reveals that choice, and sends nothing.
+/// Whether `addr` is an address of this machine. If it is, the kernel uses it as the source address of a socket that connects to
+/// it. So this connects a UDP socket, which sends nothing, and compares the socket's source address with `addr`.
 fn is_of_this_machine(addr: SocketAddr) -> bool {
     let any: IpAddr =
         if addr.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };

@@ -22,17 +22,19 @@ use super::outage::Outage;
 use super::output::{Terminal, cell, readable};
 use super::signals::{Caught, Signals};
 
-/// Time before the possible end of the lease at which a job is killed. Finding its processes takes a moment.
+/// A job is killed this long before its lock's lease can expire, because finding the job's processes takes a moment.
 const KILL_MARGIN: Duration = Duration::from_millis(100);
 
-/// The command gets at most the lease's time to live divided by this number to stop. The rest is left for renewals,
-/// which may have to wait for an election.
+/// Limits the time that the command gets to stop before its lock may be lost: at most the lease's time to live divided by this
+/// number. The rest of the time to live is left for renewals, which may have to wait for an election.
 const STOP_PART_OF_TTL: u32 = 4;
 
-/// Timeout for releasing a lock after a signal. It is enough to skip an unresponsive member, and for an election.
+/// Timeout for releasing a lock after a signal. It is long enough for the client to move on from an unresponsive member, and for
+/// the cluster to elect a leader.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Time before a job is suspended. A program such as an editor first restores the terminal, and then repeats the signal.
+/// Delay between a signal such as that of Ctrl-Z and the suspension of the job. A program such as an editor needs this time to
+/// restore the terminal, after which it sends the signal again.
 const SUSPEND_DELAY: Duration = Duration::from_millis(100);
 
 /// The advice if another client holds the lock.
@@ -53,7 +55,8 @@ pub(super) async fn lock(
     if let Err(error) = ended {
         terminal.note(&error.to_string());
     }
-    // A shell ends its script only if the step has died by SIGINT. After an exit code, it would go on to the next step.
+    // After Ctrl-C, die by SIGINT instead of returning an exit code. A shell aborts its script only if the command has died by
+    // that signal, and would otherwise run the next command.
     Ok(ctrl_c.die()?)
 }
 
@@ -102,11 +105,13 @@ async fn run_locked(
             }
         };
         suspension.suspend();
-        // After a long suspension, it is too late to renew the lease. The shell has resumed the job too, possibly
-        // without the lock, so this is an error even if the job has succeeded.
+        // This process has just been resumed. If it was suspended for long, too little time is left to renew the lease. The
+        // shell has resumed the job too, which may now have run without the lock. So this is an error even if the job has
+        // succeeded.
         if Instant::now() + stop_timeout >= guard.ends_at() {
             if Instant::now() + KILL_MARGIN >= guard.ends_at() {
-                // Another job may hold the lock by now, so suspended processes must not wake up to handle SIGTERM.
+                // Another client may hold the lock by now. Kill the job at once, so that its suspended processes do not wake up
+                // and run their SIGTERM handlers.
                 job.force(Signal::KILL).ok();
             }
             stop(&mut job, guard.ends_at(), terminal).await;
@@ -142,7 +147,8 @@ async fn supervise(
     let mut suspension = None;
     loop {
         let caught = tokio::select! {
-            // The job must know of a Ctrl-C before it counts as ended.
+            // Check for signals first. If a Ctrl-C has also ended the command, `job` must handle the signal before the job is
+            // reported as ended.
             biased;
             caught = signals.next_of_any_kind() => caught,
             status = job.wait() => return Ok(Break(status?.into())),
@@ -215,12 +221,13 @@ impl Claim {
         let (Self { name, value, ttl_s, wait }, began) = (self, Instant::now());
         let time_left = || wait.map_or(Duration::MAX, |wait| wait.saturating_sub(began.elapsed()));
         let holder = match client.holder(name).await {
-            // A node has answered, so the address is right.
+            // A node has answered, although it cannot serve now. So the address is right, and the command goes on to wait for
+            // the lock.
             Err(error @ ClientError::Refused { .. }) if error.is_unavailable() => None,
             holder => holder?,
         };
-        // Cron would send a mail for each note, so without a terminal the note is printed only if the wait may never
-        // end.
+        // Cron sends a mail whenever a command prints anything. So without a terminal, this note is printed only if an ordinary
+        // key blocks the lock, because that wait may never end.
         if let Some(holder) = holder
             && (terminal.is_interactive || is_ordinary(&holder))
             && !terminal.is_json()
@@ -250,8 +257,8 @@ impl Claim {
     }
 }
 
-/// Whether a key is an ordinary one. A lock's key ends in the ID of its lease. An ordinary key may stay forever, even
-/// if it has a lease.
+/// Whether a key under a lock's name is an ordinary key, and not the key of a client that holds or waits for the lock. Such a
+/// client's key ends in the ID of its lease. An ordinary key may block the lock forever, even if it has a lease.
 fn is_ordinary(key: &KeyValue) -> bool {
     key.lease == 0 || !key.key.ends_with(format!("/{:x}", key.lease).as_bytes())
 }
@@ -269,8 +276,8 @@ fn describe(holder: &KeyValue) -> String {
 
 /// Releases a lock or a leadership. Returns `None` if it gives up, which it does [`RELEASE_TIMEOUT`] after a signal.
 async fn release(client: &KvClient, guard: Held, signals: &mut Signals) -> Option<Result<(), ClientError>> {
-    // The read comes first, because it moves on from an unresponsive member after a second. The write then goes to
-    // the member that answered.
+    // Read the key before releasing the lock, to find a member that answers: a read moves on from an unresponsive member after a
+    // second. The write that releases the lock then goes to the member that answered.
     let released = client.get(guard.key.clone()).and_then(|_| guard.release());
     tokio::select! {
         released = Box::pin(released) => Some(released),

@@ -18,8 +18,8 @@ impl<'a> LostMembers<'a> {
     pub(super) fn of(ClusterOverview { status, nodes }: &'a ClusterOverview) -> Option<Self> {
         let view = |node_id| nodes.iter().find(|view| view.node_id == node_id);
         let vitals = view(status.node_id).and_then(|own| own.report.as_ref()?.vitals.as_ref());
-        // If a finding keeps the node out of its cluster, the detail of the node's status begins with that finding's
-        // message.
+        // Detect whether the node is kept out of its cluster by one of its findings (the problems that it reports about itself).
+        // In that case, `status.detail` begins with that finding's message.
         let mut findings = vitals.into_iter().flat_map(|vitals| &vitals.findings);
         let takes_part = !findings.any(|finding| status.detail.starts_with(&finding.message))
             && !matches!(status.state, NodeState::Removed | NodeState::Stopping | NodeState::WaitingForInit);
@@ -44,7 +44,8 @@ impl<'a> LostMembers<'a> {
         let voters = self.status.members.iter().filter(|member| member.role != Role::Learner).count();
         let lost_voters = self.lost.iter().filter(|member| member.role != Role::Learner).count();
         match (voters - lost_voters).checked_sub(voters / 2 + 1) {
-            // A node reports `serving` until its quorum times out, which is later than it finds the voters unreachable.
+            // Too few voters are reachable for a quorum, but the node still reports `serving`. It notices unreachable voters
+            // before its quorum times out.
             None if self.status.state == NodeState::Serving => {
                 ", so the cluster may have just lost its quorum"
             }

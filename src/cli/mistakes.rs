@@ -40,7 +40,8 @@ fn of_put(args: &PutArgs) -> Warning {
     if args.lease == Some(0) {
         return Some("--lease 0 means no lease, so the key never expires; use --ttl to make it expire");
     }
-    // After `--`, the value is meant literally. clap does not report whether it has seen that separator.
+    // A value after `--` is meant literally, so it gets no warning. The raw arguments are searched, because clap does not report
+    // whether it has seen `--`.
     if env::args_os().any(|word| word == "--") {
         return None;
     }

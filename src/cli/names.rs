@@ -9,7 +9,8 @@ use aspen_transport::ticket::join::JoinTicket;
 use crate::args::MemberRef;
 use crate::error::CliError;
 
-/// The IDs of these members. The cluster is asked only if there is a name among them.
+/// Resolves members that are given by ID or by name to their node IDs. The cluster is asked for its members only if at least one
+/// is given by name.
 pub(super) async fn ids(client: &KvClient, wanted: &[MemberRef]) -> Result<BTreeSet<NodeId>, CliError> {
     let has_name = wanted.iter().any(|member| matches!(member, MemberRef::Name(_)));
     let members = if has_name { client.status().await?.members } else { Vec::new() };
@@ -32,7 +33,7 @@ pub(super) fn find(members: &[Member], wanted: &MemberRef) -> Result<NodeId, Cli
     };
     let wanted = match wanted {
         MemberRef::Id(id) => format!("the ID {id}"),
-        // A ticket in the wrong place is still a secret.
+        // The user may have passed a join ticket as the name by mistake. Hide it in the error, because a ticket is a secret.
         MemberRef::Name(name) => format!("the name '{}'", JoinTicket::hide_in(name)),
     };
     match members.iter().filter(is_wanted).collect::<Vec<_>>()[..] {

@@ -21,14 +21,15 @@ use super::output::{Terminal, time_of};
 
 pub(super) const NONE: &str = "-";
 
-/// Prints a row for each member from its own report, or with the time since which it has been unreachable.
+/// Prints a table with a row for each member. A row shows what the member reports about itself or, if it is unreachable, since when.
 pub(super) fn print_table(terminal: &mut Terminal<'_>, overview: &ClusterOverview) -> Result<(), CliError> {
     let own = overview.nodes.iter().find(|view| view.node_id == overview.status.node_id);
     let paths = own.and_then(|own| own.report.as_ref()).map(|report| report.peers.as_slice());
     let paths = paths.unwrap_or_default();
     let header = ["ID", "ROLE", "STATE", "TERM", "APPLIED", "LAG", "DISK", "VERSION", "PATH", "NAME"];
     let rows = overview.nodes.iter().map(|view| {
-        // A connection to a dead member stays open until it times out.
+        // Show no network path for an unreachable member. A connection to a dead member may still be listed, because it stays
+        // open until it times out.
         let path = paths.iter().find(|path| path.node_id == view.node_id && view.reachable);
         let path = path.map_or(NONE.to_owned(), path_cell);
         let member = overview.status.members.iter().find(|member| member.node_id == view.node_id);
@@ -42,7 +43,7 @@ pub(super) fn print_table(terminal: &mut Terminal<'_>, overview: &ClusterOvervie
     });
     terminal.table(&header, rows)?;
     for view in &overview.nodes {
-        // The first line of the status may have given the reason already.
+        // Print why a member has sent no report, unless the first line of the status already gives that reason.
         if let (None, Some(reason)) = (&view.report, &view.reason)
             && !overview.status.detail.contains(reason)
         {
@@ -64,8 +65,8 @@ pub(super) fn print_table(terminal: &mut Terminal<'_>, overview: &ClusterOvervie
 }
 
 fn reachable_row(status: &ClusterStatus, node_id: NodeId, report: &NodeReport, path: String) -> Vec<String> {
-    // For the queried node, the status is used. It is newer than the node's report, which was made before the wait
-    // for the other members.
+    // For the node that was queried, take the state from `status`. That is newer than the node's `report`, which it made before
+    // it waited for the reports of the other members.
     let state = if node_id == status.node_id { status.state } else { report.state };
     vec![
         node_id.to_string(),
@@ -226,14 +227,14 @@ pub(super) fn disk_line(disk: &DiskStatus) -> String {
     line
 }
 
-/// Returns the role that a table shows for a member. A node that has lost its leader still lists that member as the
-/// leader, until another one is elected.
+/// Returns the role that a table shows for a member. It can differ from the reported role, because a node that has lost its
+/// leader still lists the former leader as the leader until another one is elected.
 pub(super) fn shown_role(status: &ClusterStatus, member: &Member) -> Role {
     listed_role(role_in(status.state, member.role))
 }
 
-/// Shows a leader as a follower in the state `no_leader`. Raft still calls it the leader after it has lost its
-/// quorum.
+/// Returns the role to show for a node in `state`. A leader in the state `no_leader` has lost its quorum, and is shown as a
+/// follower, although Raft still calls it the leader.
 fn role_in(state: NodeState, role: Role) -> Role {
     if role == Role::Leader && state == NodeState::NoLeader { Role::Follower } else { role }
 }

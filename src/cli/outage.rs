@@ -10,15 +10,16 @@ use super::output::Terminal;
 /// Pause before a retry. It is short compared with the shortest lease.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
-/// A failure counts as a new outage if the previous failure is older than this. During an outage, a call fails at
-/// least every 20 s.
+/// A failure starts a new outage if more than this time has passed since the previous failure. Within one outage, failures are
+/// at most 20 s apart.
 const OUTAGE_GAP: Duration = Duration::from_secs(60);
 
 /// Decides whether a failed call is made again.
 pub(super) struct Outage {
     /// Whether `--timeout` was given. The client has then already retried for that time, so the command fails.
     has_timeout: bool,
-    /// What was reported in this outage: each other cluster that has answered, and `None` for any other error.
+    /// The errors that were already printed during this outage, so that each is printed once. `Some(id)` means that the wrong
+    /// cluster `id` has answered, and `None` stands for any other error.
     reported: Vec<Option<ClusterId>>,
     failed_at: Instant,
 }

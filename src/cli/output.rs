@@ -70,8 +70,8 @@ impl Terminal<'_> {
         self.note_with_keys(&printable::without_passwords(text));
     }
 
-    /// Prints a note without hiding passwords. It is for a command to paste, whose keys must stay as they are even if
-    /// they look like credentials.
+    /// Like `note`, but does not hide passwords. Use it for a note that suggests a command to paste, in which keys must stay
+    /// unchanged even if they look like credentials.
     pub(super) fn note_with_keys(&mut self, text: &str) {
         writeln!(self.stderr, "aspen: {}", printable::line(text)).ok();
     }
@@ -157,7 +157,8 @@ impl<T> Encoded<T> {
     }
 }
 
-/// JSON with a decimal lease ID, and beside it the hexadecimal one that arguments take.
+/// JSON output that contains a decimal lease ID. It adds the same ID in hexadecimal as `lease_hex`, because command-line
+/// arguments take lease IDs in hexadecimal.
 #[derive(Debug, Serialize)]
 pub(super) struct Leased<T> {
     #[serde(flatten)]

@@ -62,7 +62,8 @@ fn file_of(globals: &Globals) -> Option<PathBuf> {
     globals.password_file.clone().or_else(|| Some(home::expand(variable("ASPEN_PASSWORD_FILE")?.into())))
 }
 
-/// Refuses a put whose value comes from the pipe that the password has drained. It would store an empty value.
+/// Refuses a put that would read its value from the same pipe as the password. Reading the password empties the pipe, so the put
+/// would store an empty value.
 pub(super) fn refuse_shared_pipe(globals: &Globals, put: &PutArgs) -> Result<(), PasswordError> {
     let pipe_at = |path: &Path| {
         let file = std::fs::metadata(if path == "-" { Path::new("/dev/stdin") } else { path }).ok()?;
@@ -77,7 +78,8 @@ pub(super) fn refuse_shared_pipe(globals: &Globals, put: &PutArgs) -> Result<(),
     }
 }
 
-/// Whether a file or a variable has the password. Otherwise a colon in a user's name is taken for etcdctl's `NAME:PASSWORD`.
+/// Whether the password is supplied by a file or an environment variable. If it is not, the caller treats a colon in the user's
+/// name as etcdctl's `NAME:PASSWORD`.
 fn is_supplied(globals: &Globals) -> bool {
     let variables = ["ASPEN_PASSWORD_FILE", SHELL_VARIABLE, "ASPEN_PASSWORD"];
     globals.password_file.is_some() || variables.into_iter().any(|name| variable(name).is_some())
@@ -118,7 +120,7 @@ fn variable(name: &str) -> Option<String> {
     env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-/// Reads a file or a pipe as a node reads a user's `password_file`.
+/// Reads a password from a file or a pipe, by the same rules with which a node reads a user's `password_file`.
 fn read_file(path: &Path) -> Result<String, CliError> {
     let credentials = env::var_os("CREDENTIALS_DIRECTORY").map(PathBuf::from);
     let secret = secret_file::read_once(path, credentials.as_deref())?;
@@ -149,7 +151,8 @@ fn ask(tty: &File, prompt: &str) -> Result<String, PasswordError> {
 fn read_without_echo(mut tty: &File, prompt: &str) -> io::Result<Vec<u8>> {
     let usual = tcgetattr(tty)?;
     let mut without_echo = usual.clone();
-    // Ctrl-C ends the line instead of the process, which would leave the echo off.
+    // Turn off the echo, and make Ctrl-C end the line instead of killing the process. A killed process would leave the
+    // terminal's echo off.
     without_echo.local_flags.remove(LocalFlags::ECHO | LocalFlags::ISIG);
     without_echo.local_flags.insert(LocalFlags::ICANON);
     without_echo.control_chars[SpecialCharacterIndices::VEOL as usize] =

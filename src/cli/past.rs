@@ -1,4 +1,4 @@
-//! The revision of the cluster that `--at` or `--rev` names.
+//! Resolves `--at` or `--rev` to a revision of the cluster.
 
 use aspen_client::{ClientError, KvClient};
 use aspen_model::Revision;

@@ -18,8 +18,8 @@ use crate::output::{Terminal, cell, encoded_kv, readable};
 use crate::past;
 use crate::stored::{Stored, with_backup};
 
-/// Opens the keys of a range in the cluster or in `--backup`. Also returns the path of the backup that is read, which
-/// can be one file of the given directory.
+/// Starts reading the keys of a range, from the cluster or from `--backup`. Also returns the path of the backup that is read. If
+/// `--backup` names a directory, that path may be one file in it.
 async fn open<'c>(
     client: &'c KvClient,
     terminal: &mut Terminal<'_>,
@@ -108,7 +108,7 @@ pub(super) async fn range(
     listing.end(terminal)?;
     terminal.flush()?;
     match rows.pop().await? {
-        // No argument can contain a zero byte.
+        // No command for the next page can be suggested, because the next key contains a zero byte, which no argument can hold.
         Some(next) if next.key.contains(&0) => {
             terminal.note("there are more keys; raise --limit to list them");
         }

@@ -96,10 +96,12 @@ async fn begin(
 ) -> Result<RestoreId, CliError> {
     let id = RestoreId::random();
     let revision = verified.header.revision;
-    // The first attempt forbids replacing keys, because its refusal reports how many keys the cluster has.
+    // Begin without permission to replace keys, even with `--replace`. If the cluster is not empty, its refusal says how many
+    // keys it has, and that number is shown to the user.
     match client.restore_step(&RestoreStep::begin(id, revision, false)).await {
         Ok(_) if !replace => return Ok(id),
-        // The cluster is empty now, but `--replace` must also cover keys that are written before the commit.
+        // The cluster is empty now. Still begin again with `replace` set, because `--replace` must also cover keys that are
+        // written before the restore is committed.
         Ok(_) => {}
         Err(ClientError::Refused { error, .. }) if error.code == "not_empty" => {
             let number = |name| error.number(name).unwrap_or_default();

@@ -37,7 +37,8 @@ use crate::{password, usage};
 
 const PROMPT: &str = "aspen> ";
 
-/// Default timeout of the greeting's request. It leaves time to try a second member if the first is unresponsive.
+/// Default timeout of the request with which the shell finds out, at its start, which cluster answers. It leaves time to try a
+/// second member if the first is unresponsive.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(3);
 
 const HELP: &str = "\
@@ -131,9 +132,10 @@ impl Shell {
         known: Option<KnownClusters>,
         terminal: &mut Terminal<'_>,
     ) -> Result<(), CliError> {
-        // The path is looked up once: after an upgrade of the package, the kernel would name a deleted file.
+        // Look up this binary's path only once. After a package upgrade, the kernel would report the path of the deleted old file.
         let program = env::current_exe().unwrap_or_else(|_| "aspen".into());
-        // The signals are caught and not ignored, because commands would inherit an ignored signal.
+        // The shell must survive SIGINT and SIGQUIT. It catches them instead of ignoring them, because its child processes would
+        // inherit an ignored signal.
         let _context = runtime.enter();
         let _caught = (signal(SignalKind::interrupt())?, signal(SignalKind::quit())?);
         let config = Config::builder()
@@ -161,8 +163,8 @@ impl Shell {
                 Ok(ControlFlow::Continue(())) => {}
                 Err(error) => self.print_error(terminal, &error),
             }
-            // The prompt would erase output that has no final line end. A full row of spaces wraps to a new line only
-            // after such output.
+            // The prompt would erase the last line of output if that line has no newline. So print a full row of spaces first:
+            // it wraps to a new line only if the cursor is in the middle of a line.
             let columns = editor.dimensions().map_or(0, |(columns, _)| usize::from(columns));
             write!(terminal.stdout, "{:columns$}\r", "")?;
             terminal.flush()?;
@@ -190,13 +192,14 @@ impl Shell {
                         .envs(password.map(|password| (password::SHELL_VARIABLE, password)))
                         .spawn()
                         .map_err(|source| CliError::Program { program: program.to_owned(), source })?;
-                    // The hint is printed after the child has started, so that Ctrl-C already works when the hint
-                    // offers it.
+                    // Print the hint only after the child has started. The hint may tell the user to press Ctrl-C, which must
+                    // already reach the child by then.
                     if let Some(hint) = command.as_ref().and_then(hint) {
                         let line = terminal.colours.err(FAINT, hint) + "\n";
                         terminal.stderr.write_all(line.as_bytes()).ok();
                     }
-                    // These commands succeed after Ctrl-C too, and Ctrl-C must not start the next line.
+                    // These commands can exit with success after Ctrl-C. Stop after them, so that a Ctrl-C does not start the
+                    // next pasted line.
                     let may_be_interrupted =
                         matches!(command, Some(Command::Lock(_) | Command::Elect(_) | Command::Watch(_)))
                             || matches!(&command, Some(Command::Backup(args)) if args.follow);
@@ -258,7 +261,7 @@ fn definition() -> clap::Command {
         .subcommand(exit)
         .override_usage("COMMAND [OPTIONS]")
         .help_template(HELP)
-        // The global flags would bury a command's own flags in its help.
+        // Hide the global flags, except `--json`, in each command's help, where they would bury the command's own flags.
         .mut_args(|flag| {
             let is_hidden = flag.get_id() != "json";
             flag.hide(is_hidden)

@@ -1,4 +1,5 @@
-//! Catches the signals that would end or suspend this process, so that it can do the same to its job first.
+//! Catches the signals that would end or suspend this process, so that the process can first end or suspend the command that it
+//! runs (its job).
 
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
@@ -14,8 +15,8 @@ use tokio::signal::unix::{self, SignalKind};
 const CAUGHT: [Signal; 7] =
     [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM, Signal::ALARM, Signal::USR1, Signal::USR2];
 
-/// The signals that suspend a process: for Ctrl-Z, and for a read from the terminal in the background. SIGTTOU is not
-/// caught, because a write that causes it would be repeated forever.
+/// The caught signals that suspend a process: SIGTSTP for Ctrl-Z, and SIGTTIN for a read from the terminal in the background.
+/// SIGTTOU is not caught, because the write to the terminal that causes it would then be retried forever.
 const SUSPENDING: [Signal; 2] = [Signal::TSTP, Signal::TTIN];
 
 /// A signal that has arrived.
@@ -33,7 +34,8 @@ impl Caught {
         ExitStatus::from_raw(self.signal.as_raw()).into()
     }
 
-    /// Ends this process by the signal. The first process of a container cannot kill itself, and gets an exit code instead.
+    /// Kills this process with the caught signal. The first process of a container cannot kill itself that way, so there this
+    /// returns an exit code instead.
     pub(super) fn die(self) -> io::Result<crate::Exit> {
         if std::process::id() != 1 {
             signal_hook::low_level::emulate_default_handler(self.signal.as_raw())?;
@@ -41,10 +43,11 @@ impl Caught {
         Ok(self.exit())
     }
 
-    /// Lets a signal that [suspends](Self::suspends) take its usual effect, and returns when this process continues.
+    /// Suspends this process with the caught signal, which must be one that [suspends](Self::suspends). Returns when the process
+    /// is resumed.
     ///
-    /// It raises the same signal, and not SIGSTOP. If no shell could resume the process, as under `ssh -t`, the kernel
-    /// ignores these signals, but SIGSTOP would suspend the process permanently.
+    /// It raises the same signal again, and not SIGSTOP. If there is no shell that could resume the process, as under `ssh -t`,
+    /// the kernel ignores SIGTSTP and SIGTTIN. SIGSTOP would suspend the process permanently there.
     #[expect(unsafe_code, reason = "no library restores the default action of a signal for a moment")]
     pub(super) fn suspend(self) {
         let signal = native::Signal::try_from(self.signal.as_raw()).expect("only named signals are caught");
@@ -65,7 +68,8 @@ pub(super) struct Signals {
 }
 
 impl Signals {
-    /// Begins to catch signals. Those that are ignored, as SIGHUP is under `nohup`, stay ignored, also for a job.
+    /// Begins to catch signals. A signal that is already ignored, such as SIGHUP under `nohup`, stays ignored, both in this
+    /// process and in the commands that it runs.
     pub(super) fn catch() -> io::Result<Self> {
         let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
         let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
@@ -96,7 +100,7 @@ impl Signals {
     pub(super) async fn next_of_any_kind(&mut self) -> Caught {
         let info = self.stream.next().await.expect("nothing closes the stream");
         let signal = Signal::from_named_raw(info.si_signo).expect("only named signals are caught");
-        // The code is positive if the kernel has sent the signal, and not a process.
+        // `si_code` is positive if the signal comes from the kernel, as it does for a key press, and not from another process.
         let is_from_keyboard = info.si_code > 0 && [Signal::INT, Signal::QUIT].contains(&signal);
         let caught = Caught { signal, is_from_keyboard, suspends: SUSPENDING.contains(&signal) };
         self.has_caught |= !caught.suspends;

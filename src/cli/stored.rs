@@ -34,12 +34,13 @@ impl<'a> Stored<'a> {
         Self { path, access: args.access(), cluster_time_ms: None }
     }
 
-    /// The location of `--backup`, if that is given.
+    /// Returns the backup or backup chain that `--backup` names, or `None` if that flag is not given.
     pub(crate) fn offline(terminal: &mut Terminal<'_>, args: &'a OfflineArgs) -> Option<Self> {
         Some(Self::new(terminal, args.backup.as_ref()?, &args.source))
     }
 
-    /// Reads the cluster's clock if one of the moments needs it, because a chain's times are the cluster's.
+    /// Reads the cluster's current time if any of `moments` is relative, such as `--at 10m`. Such a time must count back from
+    /// the cluster's clock, because the times in a backup chain come from that clock.
     pub(crate) async fn use_clock_of(
         &mut self,
         client: &KvClient,
@@ -51,7 +52,8 @@ impl<'a> Stored<'a> {
         let began = Instant::now();
         match client.revision_times(Revision(0), Revision(0)).await {
             Ok(times) => {
-                // Retries during an election must not move the time towards the present.
+                // Subtract the time that the request took, which can be long if it was retried during an election. Otherwise, a
+                // relative time such as `10m` would name a later moment than the user meant.
                 let waited_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
                 self.cluster_time_ms = Some(times.now_ms.saturating_sub(waited_ms));
             }

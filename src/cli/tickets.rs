@@ -1,4 +1,5 @@
-//! Tickets: that of a node, and those with which new nodes join.
+//! `aspen ticket`: prints a node's own ticket (its public key and addresses), and manages the join tickets with which new nodes
+//! join the cluster.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{fs, io};
@@ -34,8 +35,8 @@ pub(super) async fn ticket(
 
 async fn new(client: &KvClient, terminal: &mut Terminal<'_>, ttl_s: u64, uses: u32) -> Result<(), CliError> {
     let made = client.new_ticket(ttl_s, uses).await?;
-    // A node accepts a ticket file only if it is private, so the file of `aspen ticket new > FILE` gets mode 0600. A
-    // file that already has content, such as a log, keeps its mode.
+    // If the output is redirected to an empty file, as in `aspen ticket new > FILE`, set that file's mode to 0600, because a
+    // node accepts a ticket file only if it is private. A file that already has content, such as a log, keeps its mode.
     if fs::metadata("/dev/stdout").is_ok_and(|file| file.is_file() && file.len() == 0) {
         rustix::fs::fchmod(io::stdout(), Mode::RUSR | Mode::WUSR).ok();
     }
@@ -54,7 +55,7 @@ async fn list(client: &KvClient, terminal: &mut Terminal<'_>) -> Result<(), CliE
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let row = |ticket: &OutstandingTicket| {
         let left = Duration::from_millis(ticket.expires_at_ms).saturating_sub(now);
-        // An expired ticket is listed while a node that has redeemed it can still join.
+        // The list can include an expired ticket: it stays listed as long as a node that has already used it can still finish joining.
         let expires = if left.is_zero() { "expired".to_owned() } else { format!("in {}", human(left)) };
         vec![ticket.id.to_string(), ticket.uses_left.to_string(), expires]
     };

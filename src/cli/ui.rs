@@ -17,7 +17,7 @@ use super::client_of;
 use super::error::{CliError, Exit};
 use super::output::Terminal;
 
-/// A browser counts as started if it still runs after this time. One without a display fails sooner.
+/// A browser counts as started if it is still running after this time. A browser that finds no display exits sooner.
 const BROWSER_START_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(
@@ -62,7 +62,7 @@ async fn find_member(client: &KvClient, globals: &Globals) -> Result<Address, Cl
     answering.ok_or_else(|| failure.expect("there is at least one address").into())
 }
 
-/// Tries the commands in `$BROWSER`, which colons separate, and then the desktop's browser.
+/// Opens `url` in a browser. Tries each command in the colon-separated list `$BROWSER`, and then the desktop's default browser.
 async fn open(url: &str) -> Result<(), String> {
     let variable = |name| env::var(name).unwrap_or_default();
     let mut browsers: Vec<_> = variable("BROWSER").split(':').filter_map(shlex::split).collect();

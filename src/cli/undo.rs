@@ -1,4 +1,5 @@
-//! `aspen undo`: finds the keys that some revisions changed, and their state before, for [`aspen_backup::undo`].
+//! `aspen undo`: finds the keys that the given revisions changed, and what those keys held before. [`aspen_backup::undo`] then
+//! writes the old values back.
 
 use std::path::Path;
 
@@ -42,7 +43,8 @@ pub(super) async fn run(
 
 async fn plan(client: &KvClient, terminal: &mut Terminal<'_>, args: &UndoArgs) -> Result<Plan, CliError> {
     let selectors = args.keys.selectors();
-    // An unset shell variable must not widen the undo to the writes of all clients.
+    // Refuse a selector that matches all keys. An empty prefix may come from an unset shell variable, and would undo the writes
+    // of all clients.
     if selectors.iter().any(Selector::is_blank) {
         return Err(CliError::UndoOfEmptyPrefix);
     }
@@ -90,8 +92,8 @@ fn read_chain(
     let part = Part::Keys(&|key| selection.contains(key));
     let source = stored.open(terminal, Some(args.revisions.before().0), None, part)?;
     let before = Rows::of_backup(&source, selection.clone())?;
-    // The chain must have this cluster's ID. Another cluster, or this one before a recovery, can have other changes
-    // under the same revisions.
+    // The backup chain must have this cluster's current ID. In another cluster, or in this one before a recovery gave it a new
+    // ID, the same revision numbers can stand for different changes.
     if before.cluster_id != client.cluster_id() {
         return Err(CliError::ForeignChain { path: path.to_owned() });
     }
@@ -101,8 +103,8 @@ fn read_chain(
     Ok((before, changes))
 }
 
-/// Replaces the advice of errors that other commands also return, if that advice does not fit the flags of
-/// `aspen undo`.
+/// Adapts an error's advice to `aspen undo`. Some errors are shared with other commands, and their usual advice does not fit the
+/// flags of `aspen undo`.
 fn explain(error: CliError) -> CliError {
     let action = match &error {
         CliError::Client(error) if error.code() == "compacted" => HISTORY_GONE_ACTION,

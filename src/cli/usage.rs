@@ -19,7 +19,8 @@ pub fn parse<P: Parser>() -> P {
     parse_or_exit(print)
 }
 
-/// Like [`parse`] for `aspen`, which answers the syntax of `etcdctl` with the command to use instead.
+/// Like [`parse`], for the `aspen` binary. If the rejected command line has the syntax of `etcdctl`, the error includes a hint
+/// with the command to use instead.
 pub fn parse_with_hints() -> Cli {
     parse_or_exit(print_with_hint)
 }
@@ -31,7 +32,8 @@ fn parse_or_exit<P: Parser>(report: fn(&clap::Error, &[OsString])) -> P {
     })
 }
 
-/// Prints the help or the error. A hint takes the place of clap's tips, which would point in another direction.
+/// Prints clap's help or error. If there is a hint for users of `etcdctl`, it replaces clap's own tips, which would suggest
+/// something different.
 pub(super) fn print_with_hint(error: &clap::Error, arguments: &[OsString]) {
     let Some(hint) = error.use_stderr().then(|| etcdctl::hint(arguments)).flatten() else {
         return print(error, arguments);
@@ -45,7 +47,8 @@ pub(super) fn print_with_hint(error: &clap::Error, arguments: &[OsString]) {
 /// Prints the help or the error. An error has no colours if the arguments include `--json`.
 fn print(error: &clap::Error, arguments: &[OsString]) {
     let shown = JoinTicket::hide_in(&shown(error, arguments));
-    // With colours, clap would also pass on the escape sequences in the values that it quotes.
+    // clap's coloured output would show the quoted values as they are, including escape sequences. So print the sanitised plain
+    // text instead if anything has to be hidden or escaped.
     let is_changed =
         shown != error.to_string() || quoted(error).any(|value| value.contains(printable::needs_escape));
     if error.use_stderr() && (is_changed || arguments.iter().any(|word| word == "--json")) {
@@ -57,7 +60,8 @@ fn print(error: &clap::Error, arguments: &[OsString]) {
 
 /// The text of an error, escaped and without passwords.
 fn shown(error: &clap::Error, arguments: &[OsString]) -> String {
-    // clap quotes only the refused item of a list, which may be a part of a password.
+    // Look for passwords in the complete arguments too. For a comma-separated list, clap quotes only the refused item, which may
+    // be a fragment of a password and not recognisable on its own.
     let given = arguments.iter().cloned().chain(env::var_os("ASPEN_ADDR"));
     let text = given.fold(error.to_string(), |text, given| {
         printable::without_passwords_of(&text, &given.to_string_lossy())

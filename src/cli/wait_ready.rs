@@ -32,13 +32,13 @@ const WAIT_DEFAULT_S: u64 = 60;
 /// Pause between two polls.
 const POLL_INTERVAL_MS: u64 = 200;
 
-/// Time for one poll. It is longer than a node waits for a read.
+/// Timeout of one poll. It is longer than the node's own timeout for a read.
 const POLL_TIMEOUT_MS: u64 = 10_000;
 
 /// Timeout of the request that asks the client port why the node is not ready. The node answers from memory.
 const REASON_TIMEOUT_MS: u64 = 500;
 
-/// Largest response on the socket. A reason has at most one message for each member.
+/// Largest response that is read from the Unix socket. The reason why a node is not ready has at most one message for each member.
 const ANSWER_MAX_BYTES: u64 = 64 * 1024;
 
 pub(super) async fn run(
@@ -80,7 +80,8 @@ pub(super) async fn run(
         return Err(CliError::NotReady { within, reason });
     }
     if globals.cluster_id.is_some() {
-        // The client remembers the given ID once that cluster has answered it.
+        // Send one request through the client, so that it saves the ID of `--cluster-id` for later commands. It does so only
+        // after that cluster has answered.
         client.health().await.ok();
     }
     terminal.line(if globals.json { r#"{"ready":true}"# } else { "the node is ready" })?;

@@ -23,7 +23,7 @@ use super::signals::Signals;
 /// Longest value in the environment of a command. Linux allows 128 KiB for a variable with its name.
 const VARIABLE_MAX_BYTES: usize = 127 * 1024;
 
-/// Time without a change that ends a burst, for `--sync`.
+/// With `--sync`, the command runs once after each burst of changes. A burst ends when no key has changed for this time.
 const BURST_QUIET: Duration = Duration::from_millis(200);
 
 /// Longest burst. Keys that change all the time must not keep the command from running.
@@ -32,8 +32,9 @@ const BURST_MAX: Duration = Duration::from_secs(2);
 /// Time after which `--sync` repeats a command that has failed, if no key changes before.
 const FAILED_RETRY: Duration = Duration::from_secs(5);
 
-/// Time between two reads of the cluster's revision by `--sync`. The watch counts as lagging if it has not reached
-/// one read's revision by the next read. A member reports its progress every 5 s.
+/// Time between two reads of the cluster's revision, with which `--sync` checks that its watch keeps up. The watch counts as
+/// lagging if, at one read, it has not yet reached the revision of the previous read. This is longer than the 5 s between a
+/// member's progress notifications.
 const LAG_MAX: Duration = Duration::from_secs(7);
 
 /// A [`ChangesForm`] with hexadecimal lease IDs.
@@ -54,7 +55,7 @@ impl Line {
     fn new(Changes { revision, events }: &Changes, encoding: Encoding) -> Result<Self, FormError> {
         let ChangesForm { revision, changes } = ChangesForm::new(*revision, events, encoding)?;
         let leases = events.iter().map(|event| event.kv.as_ref().map_or(0, |kv| kv.lease.cast_unsigned()));
-        // The watch asks for no previous values.
+        // The previous values are dropped here, because this watch does not request them.
         let changes = changes.into_iter().zip(leases).map(|(change, lease)| match change {
             ChangeForm::Put { kv, .. } => Change::Put(Leased::new(kv, lease)),
             ChangeForm::Delete { key, .. } => Change::Delete { key },
@@ -86,7 +87,7 @@ pub(super) async fn watch(
         exit = async { if args.sync { watcher.sync().await } else { watcher.follow().await } } => return exit,
     };
     if let Some(job) = &mut watcher.job {
-        // A process that cannot be signalled is reported below, if it has not ended by then.
+        // Ignore a failure to signal a process here. It is reported below if that process is still running by then.
         job.forward(caught).await.ok();
         timeout(STOP_TIMEOUT, job.wait()).await.ok();
         if let Err(denied) = job.end_by(Instant::now() + STOP_TIMEOUT).await {
@@ -94,7 +95,8 @@ pub(super) async fn watch(
             return Ok(Exit::Unavailable);
         }
     }
-    // Shells and systemd must see that the signal has ended this process. An exit code would count as a failure.
+    // Die by the caught signal, so that a shell or systemd sees that the signal ended this process. They would count an exit
+    // code as a failure.
     Ok(caught.die()?)
 }
 
@@ -115,7 +117,8 @@ impl Watcher<'_, '_> {
         let args = self.args;
         let mut from = args.from.map(Revision);
         if args.initial {
-            // The watch continues from this read, so it reports what changes while the command runs.
+            // The watch starts right after the revision of this read, so it misses no change that is made while the initial
+            // command runs.
             let (kv, revision) = self.read().await?;
             from = Some(revision.next());
             let exit = self.run("start", kv.as_ref(), revision).await?;
@@ -138,7 +141,7 @@ impl Watcher<'_, '_> {
             self.outage.end();
             if args.command.is_empty() {
                 print(self.terminal, &changes)?;
-                // The reader of the output waits for each change.
+                // Flush after each change, because a program that reads the output is waiting for it.
                 self.terminal.flush()?;
                 continue;
             }
@@ -173,8 +176,9 @@ impl Watcher<'_, '_> {
         }
     }
 
-    /// Waits until keys have changed and are quiet again, or until the watch cannot show whether they have changed: after a
-    /// compaction, a restore or a rollback, and at a member that lags.
+    /// Waits until the watched keys have changed after `revision`, and that burst of changes has ended. It also returns if the
+    /// watch cannot show whether keys have changed: after a compaction, a restore or a rollback, or if the watch's member lags
+    /// behind the cluster.
     async fn await_burst_after(&mut self, revision: Revision) -> Result<(), ClientError> {
         let mut watch = self.client.watch(&self.range, Some(revision.next()))?;
         let mut due = revision;
@@ -237,7 +241,8 @@ impl Watcher<'_, '_> {
     }
 }
 
-/// Reads the cluster's revision after [`LAG_MAX`]. A member that lags gets it from the leader. The watch reports any outage.
+/// Sleeps for [`LAG_MAX`], and then reads the cluster's current revision. The result is current even on a member that lags,
+/// because such a member asks the leader. A failed read is silently retried, because the watch already reports outages.
 async fn poll_revision(client: &KvClient, range: &KeyRange) -> Revision {
     // The request reads a watched key, because the client may have no permission for other keys.
     let request = RangeRequest { keys_only: true, ..RangeRequest::get(range.key.clone()) };

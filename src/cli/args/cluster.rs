@@ -71,13 +71,14 @@ pub struct ImportArgs {
     pub source_cert_key: Option<PathBuf>,
 }
 
-/// Parses the source of an import. Without a colon it has neither a scheme nor a port, so it is probably a file.
+/// Parses the address of the etcd to import from. A text without a colon has neither a scheme nor a port, so it is refused as a
+/// probable file name.
 fn source_address(text: &str) -> Result<Address, String> {
     if !text.contains(':') || Path::new(text).is_file() {
         return Err("it is no URL such as http://old:2379; to import a file, pass it with --file".to_owned());
     }
     let address = text.parse::<Address>().map_err(|error| error.to_string())?;
-    // An address without a port gets the default port of Aspen, which is not that of etcd.
+    // Require a port. Without one, the address would get Aspen's default port, which differs from etcd's.
     if !text.starts_with("unix:") && !text.contains(address.authority()) {
         return Err("it needs a port, as in http://old:2379".to_owned());
     }

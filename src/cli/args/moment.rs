@@ -39,7 +39,7 @@ impl FromStr for Moment {
         }
         match parse_time_ms(text) {
             Some(time_ms) => Ok(Self::At(time_ms)),
-            // Guessing the zone could make the time wrong by hours.
+            // The text is a valid time, but has no time zone. Refuse it, because a guessed zone could be wrong by hours.
             None if parse_time_ms(&format!("{text}Z")).is_some() => {
                 Err("the time has no zone: append Z for UTC, or an offset such as +02:00")
             }
@@ -48,10 +48,11 @@ impl FromStr for Moment {
     }
 }
 
-/// RFC 3339, also without seconds, and with a zone as `journalctl` and `git` print it.
+/// The accepted formats with a time zone: RFC 3339 with or without seconds, and the variants that `journalctl` and `git` print.
 const ZONED_FORMATS: [&str; 4] = ["%FT%T%.f%#z", "%F %T%.f%#z", "%FT%R%#z", "%F %R%#z"];
 
-/// Seconds since 1970, and the times in the names of backups and of chains.
+/// The accepted formats that are always in UTC: `@` followed by the seconds since 1970, and the timestamps in the names of
+/// backups and of backup chains.
 const UTC_FORMATS: [&str; 3] = ["@%s%.f", "%FT%H-%M-%S%.fZ", "%Y%m%dT%H%M%S%3fZ"];
 
 fn parse_time_ms(text: &str) -> Option<u64> {

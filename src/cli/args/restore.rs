@@ -85,7 +85,8 @@ pub struct RestoreArgs {
 }
 
 impl RestoreArgs {
-    /// Returns the part of a chain that a full restore must read.
+    /// Returns how much of a backup chain a full restore must read: only keys and leases with `--users skip`, and otherwise
+    /// everything.
     pub(crate) fn part(&self) -> Part<'static> {
         if self.users == Some(RestoreUsers::Skip) { Part::Keys(&|_| true) } else { Part::Everything }
     }

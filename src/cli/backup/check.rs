@@ -1,4 +1,4 @@
-//! `aspen backup --check`: prints what a backup or the chains of a directory can restore.
+//! `aspen backup --check`: prints what can be restored from a backup, or from the backup chains in a directory.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

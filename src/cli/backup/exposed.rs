@@ -1,4 +1,5 @@
-//! Warns of S3 credentials and age identities that other users can read. Refusing them would stop scheduled backups.
+//! Warns if other users can read a file with S3 credentials or age secret keys. It only warns, because refusing such a file
+//! would stop scheduled backups.
 
 use std::path::{Path, PathBuf};
 

@@ -16,7 +16,8 @@ use crate::error::{CliError, Exit};
 use crate::output::Terminal;
 use crate::signals::Interrupts;
 
-/// Time between two full backups, unless `--full-every` is given. A restore reads at most the changes of this time.
+/// Default time between two full backups, which `--full-every` overrides. A restore reads one full backup, and then at most this
+/// many seconds' worth of changes.
 const FULL_EVERY_S: u64 = 86_400;
 
 pub(crate) async fn run(
@@ -28,7 +29,7 @@ pub(crate) async fn run(
         return Err(StorageError::FollowWithoutDirectory { path: args.file.clone() }.into());
     }
     let recipients = Recipients::read(&args.recipient, &args.recipients_file)?;
-    // This refuses recipients that cannot be combined, before the command begins to wait for the cluster.
+    // A trial run that rejects encryption keys which cannot be used together, before the command begins to wait for the cluster.
     Encryption::begin(&recipients)?;
     let terminal = RefCell::new(terminal);
     let settings = Settings {

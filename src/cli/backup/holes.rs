@@ -1,4 +1,4 @@
-//! How `--list` and `--check` print the times that cannot be restored.
+//! Formats the holes in backup chains for `--list` and `--check`. A hole is a period to which the keys cannot be restored.
 
 use aspen_backup::chain::Hole;
 use aspen_backup::error::chain::describe;

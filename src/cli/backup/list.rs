@@ -1,4 +1,4 @@
-//! `aspen backup --list`: the backups and chains in a directory, by their names alone.
+//! `aspen backup --list`: lists the backups and backup chains in a directory. It reads only the names of their files.
 
 use aspen_backup::chain::{self, Chain, Hole};
 use aspen_backup::destination::Destination;
@@ -60,7 +60,8 @@ fn chain_to_json(chain: &Chain, path: &str, holes: &[Hole]) -> serde_json::Value
     })
 }
 
-/// Returns a chain's row. Its start is rounded up and its end down, so that `--at` accepts both times.
+/// Returns the table row for a backup chain. The chain's start time is rounded up and its end time down, so that both printed
+/// times are valid values of `--at`.
 fn chain_row(chain: &Chain, path: String) -> Vec<String> {
     let time = |second: u64| {
         let time = DateTime::from_timestamp(second.cast_signed(), 0).unwrap_or_default();

@@ -19,7 +19,7 @@ pub(super) struct IrohTarget {
     nodes: Vec<Peer>,
 }
 
-/// One client of one node.
+/// The connection of one benchmark client to one node.
 pub(super) struct IrohSession {
     endpoint: DirectEndpoint,
     node: Peer,
@@ -28,7 +28,7 @@ pub(super) struct IrohSession {
 
 impl IrohTarget {
     pub(super) async fn open(key_file: &Path, tickets: &[NodeTicket]) -> Result<Self, ConnectError> {
-        // With a key file, the directory is not used.
+        // The first argument, a directory, can be empty because it is not used if a key file is given.
         let identity = Identity::resolve(Path::new(""), Some(key_file), None)?;
         let nodes: Vec<Peer> = tickets.iter().cloned().map(Peer::from).collect();
         let endpoint = DirectEndpoint::open(identity.secret_key().clone(), nodes.clone()).await;
@@ -37,7 +37,7 @@ impl IrohTarget {
         Ok(Self { endpoint, nodes })
     }
 
-    /// Closes the connections, so that they do not delay the next process with this key.
+    /// Closes the connections, so that they do not delay the next process that connects with the same secret key.
     pub(super) async fn close(self) {
         self.endpoint.close().await;
     }

@@ -5,8 +5,8 @@ use std::os::unix::ffi::OsStrExt;
 
 use crate::hints::{Words, looks_like_flag};
 
-/// Each command, its flags that `aspen` can express or does not need, and its flags that only `etcdctl` has. A flag that
-/// takes a value ends in `=`.
+/// The commands of `etcdctl`. Each row has the command's name, the flags that `aspen` can translate or ignore, and the flags
+/// that need `etcdctl`. A flag that takes a value ends in `=`.
 const COMMANDS: &[(&str, &str, &str)] = &[
     (
         "get",
@@ -71,7 +71,7 @@ const COMMANDS: &[(&str, &str, &str)] = &[
     ("version", "", ""),
 ];
 
-/// Commands that `etcdctl` had for the API v2, and likely guesses. Today's `etcdctl` does not have them either.
+/// Commands that today's `etcdctl` does not have, but that users may type: those of its API v2, and likely guesses.
 const OTHER_COMMANDS: &[(&str, &str, &str)] = &[
     ("ls", "--prefix --recursive -r", ""),
     ("list", "--prefix", ""),
@@ -88,7 +88,8 @@ const OTHER_COMMANDS: &[(&str, &str, &str)] = &[
     ("cluster-health", "", ""),
 ];
 
-/// Groups of commands that `aspen` lacks. Without a known subcommand, the group's first command is meant.
+/// Command groups of `etcdctl` that `aspen` lacks. If one is typed without a known subcommand, the group's first subcommand is
+/// assumed.
 const GROUPS: [&str; 4] = ["alarm", "check", "endpoint", "snapshot"];
 
 /// A command of `etcdctl` with its arguments.
@@ -98,7 +99,7 @@ pub(super) struct Call {
     pub(super) operands: Vec<OsString>,
     /// The program after `--` that `watch` and `lock` run.
     pub(super) program: Vec<OsString>,
-    /// The first flag that only `etcdctl` has.
+    /// The first given flag that `aspen` can neither translate nor ignore. If there is one, the command needs `etcdctl`.
     pub(super) unsupported: Option<&'static str>,
     flags: Vec<(&'static str, Option<OsString>)>,
 }
@@ -141,7 +142,7 @@ impl Call {
             }
         }
         if matches!(name, "user add" | "user passwd") {
-            // A second operand can only be meant as the password.
+            // An operand after the user's name can only be meant as the password. Drop it, so that the hint does not repeat it.
             call.operands.truncate(1);
             call.operands.iter_mut().for_each(|user| *user = without_password(user));
         }
@@ -156,7 +157,7 @@ impl Call {
         match (flag, value) {
             ("--new-user-password", _) => {}
             ("--stale", _) => self.flags.push(("--consistency", Some("s".into()))),
-            // `--prefix=app/` is a mixture of both syntaxes.
+            // `--prefix=app/` mixes the syntaxes of `aspen` and `etcdctl`. Read it as the key `app/` with the Boolean flag `--prefix`.
             ("--prefix", Some(key)) if self.takes_key() && key != "true" && key != "false" => {
                 self.operands.push(key.to_owned());
                 self.flags.push((flag, None));
@@ -180,13 +181,13 @@ impl Call {
         self.flags.iter().rfind(|(flag, _)| *flag == name)?.1.as_deref()
     }
 
-    /// The arguments for `etcdctl`, if it has this command.
+    /// Rebuilds this command as arguments for `etcdctl`. Returns `None` if `etcdctl` has no such command.
     pub(super) fn words(&self) -> Option<Words> {
         COMMANDS.iter().find(|(name, ..)| *name == self.name)?;
         let mut words = Words::of(&self.name.split(' ').collect::<Vec<_>>());
         for (flag, value) in &self.flags {
             words = match value {
-                // A Boolean flag takes its value only in this form.
+                // `etcdctl` accepts the value of a Boolean flag only as `--flag=value`, and not as a separate word.
                 Some(value) if value == "true" || value == "false" => {
                     words.then(&[format!("{flag}={}", value.display())])
                 }
@@ -194,7 +195,8 @@ impl Call {
                 None => words.then(&[flag]),
             };
         }
-        // etcdctl reads a missing value from standard input, and would store a hyphen.
+        // Drop the value `-`, which means standard input to `aspen`. `etcdctl` would store the hyphen itself, and reads standard
+        // input if the value is missing.
         let operands = match &self.operands[..] {
             [key, value] if self.name == "put" && value == "-" => std::slice::from_ref(key),
             all => all,
@@ -216,8 +218,8 @@ pub(super) fn split_flag(word: &OsStr) -> (&str, Option<&OsStr>) {
     (name, parts.next().map(OsStr::from_bytes))
 }
 
-/// Returns a user's name, or a placeholder if the name has a colon. The text after the colon may be a password, and
-/// the text before it may name another user.
+/// Returns `user` unchanged, or a placeholder if it contains a colon, as in `NAME:PASSWORD`. The text after the colon may be a
+/// password. The text before it is dropped too, because on its own it may name a different user.
 pub(super) fn without_password(user: &OsStr) -> OsString {
     if user.as_bytes().contains(&b':') { "NAME".into() } else { user.to_owned() }
 }

@@ -1,4 +1,5 @@
-//! The global flags of both programs: reads either spelling, and writes the one that a suggested command needs.
+//! The global flags of `aspen` and `etcdctl`, such as `--addr` and `--endpoints`. Reads them in either program's spelling, and
+//! writes them in the spelling of the program that the hint suggests.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -27,9 +28,9 @@ pub(super) struct Connection {
     json: bool,
     /// Whether the addresses were given as `--endpoints`.
     has_endpoints: bool,
-    /// The flags that only `etcdctl` has.
+    /// The given global flags that `aspen` has no equivalent for. They are passed on unchanged in a suggested `etcdctl` command.
     foreign: Words,
-    /// One sentence for each flag that `aspen` does not have.
+    /// Messages for the hint: one for each given flag that `aspen` does not have.
     pub(super) notes: Vec<String>,
 }
 
@@ -109,18 +110,21 @@ impl Connection {
         !self.foreign.as_slice().is_empty()
     }
 
-    /// The command line for `aspen`, unless that would be rejected too.
+    /// Builds the `aspen` command line that runs `command` with these global flags. Returns `None` if `aspen` would reject that
+    /// line too.
     pub(super) fn aspen(&self, command: &Words) -> Option<String> {
         let globals = self.globals()?;
         let flags =
             Words::default().flag("--timeout", self.values.get("--timeout")).switch("--json", self.json);
         let words = flags.then(command.as_slice());
-        // clap also returns `--version` and `--help` as errors, but prints those to the standard output.
+        // clap returns `--version` and `--help` as errors, although they are valid. Unlike real errors, they are printed to the
+        // standard output.
         let is_valid = words.parse::<Cli>().err().is_none_or(|error| !error.use_stderr());
         is_valid.then(|| Reach::of(&globals).aspen(&words))
     }
 
-    /// The command line for `etcdctl`. It always names the endpoints, because the default ports differ.
+    /// Builds the `etcdctl` command line that runs `command` with these global flags. It always includes `--endpoints`, because
+    /// the default ports of the two programs differ.
     pub(super) fn etcdctl(&self, command: &Words) -> Option<String> {
         let globals = self.globals()?;
         let endpoints: Vec<_> = globals.addresses().iter().map(ToString::to_string).collect();
@@ -133,7 +137,8 @@ impl Connection {
             .flag("--user", globals.user.as_ref())
             .then(self.foreign.as_slice())
             .then(command.as_slice());
-        // The node's token is the password of root. As an argument it would be visible in the process list.
+        // `etcdctl` can log in as the user root with the node's token as the password. The token is passed in an environment
+        // variable, because an argument would be visible in the process list.
         let token_file = globals.token_file.filter(|_| globals.user.is_none());
         let user = token_file.map(|file| format!("ETCDCTL_USER=\"root:$(head -n1 {})\" ", quoted(file)));
         Some(format!("{}{words}", user.unwrap_or_default()))

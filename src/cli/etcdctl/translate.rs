@@ -1,4 +1,4 @@
-//! The equivalent of each command of `etcdctl`, with a sentence about the difference.
+//! Translates each command of `etcdctl` to the command that the user should run instead, with a message that explains the difference.
 
 use std::ffi::OsString;
 
@@ -11,7 +11,7 @@ const BACKUP_FILE: &str = "backup.aspen";
 
 const BACKUPS: &str = "Snapshots are called backups: `aspen backup` saves or verifies one, and `aspen restore` loads one into a running cluster.";
 
-/// The program that does what was typed.
+/// The program, `aspen` or `etcdctl`, that the user should run to get the effect of the typed command.
 pub(super) enum Equivalent {
     Aspen(Words),
     /// `etcdctl`, with the command as it was typed.
@@ -20,7 +20,8 @@ pub(super) enum Equivalent {
 
 type Translation = Option<(String, Equivalent)>;
 
-/// Returns `None` if the command is the same in both programs, or is wrong in both.
+/// Translates an `etcdctl` command to a message about the difference and the command to run instead. Returns `None` if the
+/// command is the same in `aspen` and `etcdctl`, or is invalid in both.
 pub(super) fn translate(call: &Call) -> Translation {
     if let Some(flag) = call.unsupported {
         return etcdctl(&only_etcdctl(flag));
@@ -79,8 +80,9 @@ fn keys(call: &Call) -> Translation {
             "`aspen del` deletes one key, or with --prefix all keys that begin with it.",
             Words::of(&["del"]).switch("--prefix", has_prefix).operands(operands),
         ),
-        // The words after the key are a program if they cannot be the end of a range: with `--prefix`, or if there
-        // are several. A word that begins with `./` is probably a program too.
+        // The words after the key could be the end of a range or a program to run. They are read as a program if `--prefix` is
+        // set or if there are several, because they then cannot be a range's end. A word that begins with `./` is probably a
+        // program too.
         ("watch", [key, program @ ..])
             if call.program.is_empty()
                 && program.first().is_some_and(|name| {
@@ -154,7 +156,7 @@ fn with_read_flags(words: Words, call: &Call) -> Words {
     words.flag("--rev", nonzero(call, "--rev")).switch("--stale", is_stale)
 }
 
-/// The value of a flag for which 0 means "not set" to `etcdctl`.
+/// Returns the value of a flag, or `None` if the flag is missing or 0. It is for flags for which `etcdctl` reads 0 as "not set".
 fn nonzero(call: &Call, flag: &str) -> Option<OsString> {
     call.value(flag).filter(|value| *value != "0").map(ToOwned::to_owned)
 }

@@ -13,7 +13,7 @@ use crate::output::readable;
 /// Bytes of a key that an error shows.
 const SHOWN_KEY_MAX_BYTES: usize = 80;
 
-/// Copies of the data that a member holds: one in its state, and one in its log or its snapshot.
+/// How many times a member stores the imported data: once in its state, and once in its Raft log or its snapshot.
 const COPIES_COUNT: u64 = 2;
 
 /// Refuses a source with a key that is too large, or with more data than a member has disk space for.
@@ -30,7 +30,7 @@ pub(super) async fn fits(
                 start: readable(&kv.key[..kv.key.len().min(SHOWN_KEY_MAX_BYTES)]),
                 source,
             })?;
-            // The state has each key twice: in its index, and with its value.
+            // The key counts twice, because a member's state stores it once in the index and once with the value.
             bytes += (2 * kv.key.len() + kv.value.len() + limits::KV_OVERHEAD_BYTES) as u64;
             largest_bytes = largest_bytes.max(kv.key.len() + kv.value.len());
         }

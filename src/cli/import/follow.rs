@@ -30,9 +30,9 @@ const ATTEMPTS_MAX_COUNT: usize = 10;
 
 const LEASES_TOO_SHORT: &str = "the copied leases expire faster than their keys can be imported";
 
-/// How changes get into the cluster.
+/// The way in which the source's changes are written to the destination cluster.
 pub(super) enum Target {
-    /// As further steps of the restore that copied the keys.
+    /// The changes are sent as further steps of the restore that made the initial copy.
     Mirror {
         id: RestoreId,
         steps: u64,
@@ -52,11 +52,11 @@ pub(super) struct Follower<'c> {
     is_partial: bool,
 }
 
-/// Leases that the source has ended.
+/// Copied leases that have expired or were revoked in the source.
 #[derive(Default)]
 struct Ended {
     leases: Vec<u64>,
-    /// Their keys were deleted at this revision of the source, or before.
+    /// A revision of the source by which all keys of these leases had been deleted.
     by_revision: u64,
 }
 
@@ -84,10 +84,12 @@ impl<'c> Follower<'c> {
         source.outlast_outages();
         let interrupted_twice = async {
             interrupts.next().await;
-            // The mirror may be waiting for the source.
+            // Shorten the wait for an unavailable source, because the mirror may be stuck in that wait and would not see the
+            // stop request.
             source.fail_fast();
             stop.notify_one();
-            // A launcher such as `timeout` can deliver one interrupt twice.
+            // Only a later, second interrupt aborts the import. Ignore those that follow the first at once, because a launcher
+            // such as `timeout` can deliver one interrupt twice.
             let first = Instant::now();
             while first.elapsed() < SAME_INTERRUPT_INTERVAL {
                 interrupts.next().await;
@@ -153,7 +155,8 @@ impl<'c> Follower<'c> {
         self.recopy_lost_keys().await
     }
 
-    /// Grants the leases that only the source has, and finds those that it has ended.
+    /// Compares the source's leases with the copied ones. Grants in the destination cluster those that only the source has, and
+    /// returns the copied leases that have ended in the source.
     async fn compare_leases(&self) -> Result<Ended, CliError> {
         // If the source refuses to list its leases, the user was already warned during the initial copy.
         let listed = self.source.optional(self.source.lease_ids().await)?.ok().map(BTreeSet::from_iter);
@@ -179,7 +182,7 @@ impl<'c> Follower<'c> {
         Ok(())
     }
 
-    /// Writes keys as the source has them.
+    /// Writes keys that were read from the source to the destination cluster.
     pub(super) async fn put(&mut self, kvs: Vec<KeyValue>) -> Result<(), CliError> {
         self.write(kvs.into_iter().map(|kv| Event { kv: Some(kv), ..Event::default() }).collect()).await
     }
@@ -218,7 +221,8 @@ impl<'c> Follower<'c> {
         }
     }
 
-    /// Copies the keys of lost leases again. The destination cluster deleted them when their leases expired there.
+    /// Copies again the keys of leases that have expired in the destination cluster although the import did not revoke them. The
+    /// expiry has deleted those keys there.
     pub(super) async fn recopy_lost_keys(&mut self) -> Result<(), CliError> {
         for _ in 0..ATTEMPTS_MAX_COUNT {
             let lost = self.leases.take_lost();

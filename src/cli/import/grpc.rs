@@ -1,6 +1,6 @@
-//! One gRPC connection to the source. hyper provides HTTP/2, and tonic decodes the responses.
+//! One gRPC connection to the etcd that is imported (the source). hyper provides HTTP/2, and tonic decodes the responses.
 //!
-//! Nothing here retries, and the caller limits every wait.
+//! This module neither retries calls nor limits their time. The caller sets every timeout.
 
 use std::convert::Infallible;
 use std::error::Error;
@@ -27,7 +27,7 @@ const RESPONSE_MAX_BYTES: usize = 24 * 1024 * 1024;
 /// Time without data after which a ping is sent. etcd disconnects a client that pings more often than every 5 s.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Timeout of a ping. Nothing else ends a watch if the source's machine loses power.
+/// Timeout of an HTTP/2 ping. If the source's machine loses power, only this timeout ends a watch that is waiting for events.
 const PING_TIMEOUT: Duration = Duration::from_secs(20);
 
 const GRPC: &str = "application/grpc";
@@ -38,8 +38,8 @@ pub(super) enum Failure {
     /// The same call may succeed on a new connection.
     #[error("{0}")]
     Unavailable(String),
-    /// The failure may be temporary or permanent. A source responds like this while it stops, but the source or its
-    /// proxy may also always respond so to this call.
+    /// The failure may be temporary or permanent. A source that is shutting down returns such errors, but so does a source or
+    /// proxy that always fails this call.
     #[error("{0}")]
     Ambiguous(String),
     #[error("TLS failed: {0}")]
@@ -150,7 +150,7 @@ impl Connection {
         let (_, body) = body_with(request);
         let mut messages = self.send(method, body).await?;
         let response = messages.message().await?;
-        // The status follows the message.
+        // gRPC sends the call's status in the trailers, after the response message.
         messages.trailers().await?;
         response.ok_or_else(|| Failure::Unavailable("its response is empty".to_owned()))
     }

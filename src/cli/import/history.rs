@@ -1,6 +1,7 @@
-//! Recognises a source that has come back with another history, whose changes must not be mixed with those copied.
+//! Detects that the source etcd was wiped, restored or replaced while the import was disconnected. Its changes then belong to a
+//! different history, and must not be mixed with the data that is already copied.
 //!
-//! The cluster ID is not enough: etcd derives it from its flags, so a wiped or restored etcd usually has the same one.
+//! Comparing cluster IDs is not enough: etcd derives the ID from its flags, so a wiped or restored etcd usually has the same one.
 
 use std::cell::{Cell, OnceCell, RefCell};
 
@@ -17,7 +18,8 @@ pub(super) struct History {
     cluster_id: OnceCell<u64>,
     /// The highest revision that was read.
     revision: Cell<i64>,
-    /// The newest put, and a revision at which it was the state of its key.
+    /// The most recently written key that the import has seen, and a revision at which the key had that value. After a
+    /// reconnect, reading the key at that revision must give the same result.
     newest: RefCell<Option<(KeyValue, i64)>>,
 }
 
@@ -41,7 +43,8 @@ impl History {
         }
     }
 
-    /// Checks that a new connection leads to the same history.
+    /// Checks that the source behind a new connection is still the one that was copied: it has the same cluster ID, its revision
+    /// has not gone back, and its history has the newest put that was recorded.
     pub(super) async fn verify(&self, connection: &Connection) -> Result<(), Failure> {
         let seen = self.revision.get();
         let newest = self.newest.borrow().clone();

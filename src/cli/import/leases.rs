@@ -1,8 +1,9 @@
-//! The leases that an import has brought into the cluster.
+//! The leases that an import has copied from the source etcd to the destination cluster.
 //!
 //! # Invariants
-//! A copied lease lives as long as it does in the source. No application renews it before the switch, so the import
-//! does. If the lease still expires in the destination cluster, it is recorded as lost, and its keys are copied again.
+//! A copied lease lives as long as it does in the source. The import renews it, because no application does so before the
+//! applications switch to the destination cluster. If the lease expires there anyway, it is recorded as lost, and its keys are
+//! copied again.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +19,7 @@ use crate::error::CliError;
 /// Most concurrent renewals. Thousands may be due within a second.
 const RENEWALS_MAX_COUNT: usize = 64;
 
-/// Renewals of a lease within its time to live.
+/// How many times a lease is renewed within one time to live.
 const RENEWALS_PER_TTL: u32 = 3;
 
 /// Shortest time to live of a lease, in seconds.
@@ -96,7 +97,8 @@ impl Leases {
     /// Runs `work`, and renews all leases meanwhile.
     ///
     /// # Errors
-    /// The errors of the work, and the first failed renewal, which ends the work. A lease that has ended is no failure.
+    /// If `work` fails, or if a renewal fails, which also cancels `work`. Finding that a lease has already ended does not count
+    /// as a failed renewal.
     pub(super) async fn renew_during<T>(
         &self,
         client: &KvClient,

@@ -1,11 +1,11 @@
-//! Reads all keys of the source at one revision, in pages of a limited size, and shows the progress.
+//! Reads all keys of the source etcd at one revision, in pages of a limited size, and shows the progress.
 //!
-//! etcd limits a page by keys and not by bytes. So the number of keys follows the size of the last page, and a page that
-//! turns out too large is dropped and asked for again with fewer.
+//! etcd limits a page by its number of keys, and not by bytes. So the key limit of each request is derived from the size of the
+//! previous page. A page that turns out too large is dropped, and requested again with a lower limit.
 //!
-//! For each page, etcd also counts all keys of the requested range, so ranges without an end take quadratic time. A range
-//! therefore covers only the keys that share a prefix with its first key. That prefix gets longer while it matches many
-//! keys, and shorter once all of them are read.
+//! For each page, etcd also counts all keys in the requested range. If every range went on to the last key, reading all pages
+//! would take quadratic time. Each range therefore covers only the keys that share a prefix with its first key. That prefix gets
+//! longer while it matches many keys, and shorter once all of them are read.
 
 use aspen_model::{KeyRange, KeyValue, RangeResponse, next_key};
 use bytes::Bytes;
@@ -13,8 +13,8 @@ use bytes::Bytes;
 use super::source::SourceStore;
 use crate::error::CliError;
 
-/// Key limit of the first page, and of the retry after a page was too large. This many of etcd's largest values (by
-/// default) fit into one response.
+/// Key limit of the first page, and of the retry after a page was too large. This many values fit into one response, even if
+/// each has the largest size that etcd allows by default.
 const PAGE_FIRST_KEYS: u64 = 8;
 
 /// Most keys in a page. etcd builds the entire page in memory, even if the import then drops it as too large.
@@ -23,8 +23,8 @@ const PAGE_MAX_KEYS: u64 = 1_000;
 /// Bytes of keys and values that a page should have.
 const PAGE_BYTES: u64 = 2 * 1024 * 1024;
 
-/// If a range has more pages than this, the next range is narrower. It can have several, because counting a key is
-/// far cheaper than reading it.
+/// If the requested range has more keys than fit into this many pages, the next request gets a narrower range. A range may span
+/// several pages, because it is far cheaper for etcd to count a key than to read it.
 const RANGE_MAX_PAGES: u64 = 16;
 
 pub(super) struct Pages<'o> {
@@ -91,7 +91,7 @@ impl<'o> Pages<'o> {
         }
     }
 
-    /// Chooses the next range.
+    /// Chooses the range of the next request, given the `range` just requested and the `page` that it returned.
     fn advance(&mut self, range: KeyRange, page: &RangeResponse) -> Result<(), CliError> {
         if page.more {
             let last = page.kvs.last().filter(|last| last.key >= range.key);

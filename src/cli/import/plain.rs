@@ -1,5 +1,5 @@
-//! Copies changes by ordinary transactions, for a cluster that cannot keep revisions: one with the Hiqlite backend, or
-//! with a member of an older build. It remembers every key that it has written.
+//! Copies changes by ordinary transactions. This is the fallback for a cluster that cannot keep the source's revision numbers:
+//! one that uses the Hiqlite backend, or has a member with an older build. The writer remembers every key that it has written.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -42,7 +42,7 @@ impl Writer {
             }
             for event in first {
                 let is_permanent = event.r#type() == EventType::Put && kv(event).lease == 0;
-                // A clone would keep the whole response in memory.
+                // Copy the key's bytes, because a clone of `Bytes` would keep the buffer of the source's whole response in memory.
                 let key = Bytes::copy_from_slice(&kv(event).key);
                 self.0.insert(key, Written { revision: reply.revision, is_permanent });
             }
@@ -65,7 +65,7 @@ fn count_for_one_write(events: &[Event]) -> usize {
     let mut keys = BTreeSet::new();
     let mut bytes = 0;
     let fitting = events.iter().map(kv).take(WRITE_MAX_OPS).take_while(|kv| {
-        // The key is in the comparison too.
+        // The key counts twice, because the transaction has it in a comparison as well as in the operation.
         bytes += 2 * kv.key.len() + kv.value.len();
         bytes <= WRITE_MAX_BYTES && keys.insert(kv.key.clone())
     });

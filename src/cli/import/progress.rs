@@ -9,7 +9,7 @@ use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 /// Pause between two lines about a pass over the keys, which takes minutes.
 const PASS_LINE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Pause between two lines about the mirror, which may run for days.
+/// Pause between two progress lines while the source's changes are mirrored, which may go on for days.
 const MIRROR_LINE_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(super) struct Progress<'t> {

@@ -1,9 +1,9 @@
-//! The store that is copied: an etcd, or whatever else serves its gRPC API. The import only reads it, so every call can
-//! be repeated.
+//! The client for the import's source: an etcd, or any other server of etcd's gRPC API. The import only reads from the source,
+//! so every call is safe to retry.
 //!
 //! # Invariants
-//! - A connection is used only after its login, and after the check that it leads to the same [`History`].
-//! - A source that has never answered is not waited for, because its address or a flag is probably wrong.
+//! - A connection is used only after its login, and after a check that the source still has the same [`History`].
+//! - If the source has never answered, calls fail instead of waiting for it, because its address or a flag is probably wrong.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -33,19 +33,19 @@ use crate::error::CliError;
 /// Time for one attempt, including its connection and login, unless `--timeout` is shorter.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Longest outage of the source during the initial copy. The cluster discards a restore that is idle for twice as
-/// long.
+/// Longest time to wait for an unavailable source during the initial copy. It is half the time after which the destination
+/// cluster discards an idle restore.
 const COPY_OUTAGE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Longest outage of the source at the end of the import, while the applications are down. It covers an election in
-/// the source.
+/// Longest time to wait for an unavailable source at the end of the import, while the applications are stopped for the switch.
+/// It is long enough for a leader election in the source.
 const FINAL_OUTAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Pause before the source is tried again. It is short compared with the restart of an etcd.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
-/// Most retries of a call that fails although its connection passed the checks. For example, a change of users can
-/// invalidate a token.
+/// Most retries of a call that fails on a connection which has already logged in and passed the history check. For example, a
+/// change to the source's users can invalidate the login token.
 const REPETITIONS_MAX_COUNT: usize = 5;
 
 /// Most concurrent lookups of leases.
@@ -70,7 +70,7 @@ pub(super) struct SourceStore<'t> {
     pub(super) progress: Progress<'t>,
     /// The flag `--timeout`.
     timeout: Option<Duration>,
-    /// How long calls wait for an unavailable source. A change applies to those in flight too.
+    /// How long calls wait for an unavailable source. A new value also applies to calls that are already waiting.
     outage_timeout: Cell<Duration>,
     unavailable_since: Cell<Option<Instant>>,
 }
@@ -134,8 +134,9 @@ impl<'t> SourceStore<'t> {
         self.outage_timeout.set(self.outage_timeout.get().min(FINAL_OUTAGE_TIMEOUT));
     }
 
-    /// Sorts the result of a call that the import can do without. A refusal becomes the inner error. An outage
-    /// becomes the outer error, which ends the import.
+    /// Classifies the result of a call that the import can do without. If the source refused the call, the error is returned as
+    /// `Ok(Err(_))`, so the import can continue. If the source is unavailable, it is returned as `Err(_)`, which ends the
+    /// import.
     pub(super) fn optional<T>(&self, result: Result<T, CliError>) -> Result<Result<T, CliError>, CliError> {
         if self.unavailable_since.get().is_some() { result.map(Ok) } else { Ok(result) }
     }
@@ -145,7 +146,7 @@ impl<'t> SourceStore<'t> {
             if connection.token.is_some() {
                 return Ok(true);
             }
-            // The user may be the name in the client certificate.
+            // Authentication may be enabled even without a login token, because a client certificate can identify the user.
             Ok(connection.call::<AuthStatusResponse>("Auth/AuthStatus", &AuthStatusRequest {}).await?.enabled)
         });
         status.await.unwrap_or_else(|failure| failure.to_string().contains("permission denied"))

@@ -1,4 +1,4 @@
-//! Reads the users and roles of the source. Its API gives no password, not even as a hash.
+//! Reads the users and roles of the source etcd. etcd's API returns no passwords, not even their hashes.
 
 use aspen_model::BackupCatalog;
 use aspen_model::json::RestoreReportForm;

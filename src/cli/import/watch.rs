@@ -33,7 +33,7 @@ pub(super) struct Batch {
 }
 
 pub(super) struct SourceWatch {
-    /// Absent after the stream broke.
+    /// The current watch stream, or `None` after it has broken.
     responses: Option<Responses<WatchResponse>>,
     received: Received,
 }
@@ -42,11 +42,11 @@ pub(super) struct SourceWatch {
 #[derive(Default)]
 struct Received {
     events: VecDeque<Event>,
-    /// The first revision that may lack changes. A new stream begins there.
+    /// The first revision whose events may not all have arrived. After a reconnect, the new watch starts at this revision.
     revision: i64,
-    /// How many events of that revision have arrived.
+    /// How many events of `revision` have arrived.
     count: usize,
-    /// How many of those events a new stream will still send again. They are skipped.
+    /// After a reconnect, the number of already received events that the new stream has yet to repeat. They are skipped.
     repeated_count: usize,
 }
 
@@ -87,14 +87,14 @@ impl SourceWatch {
     }
 }
 
-/// Returns a stream whose creation the source has confirmed.
+/// Opens a watch from `start_revision`, and returns its stream once the source has confirmed that the watch is created.
 async fn open(source: &SourceStore<'_>, start_revision: i64) -> Result<Responses<WatchResponse>, CliError> {
     let KeyRange { key, range_end } = KeyRange::all();
     let create = WatchCreateRequest { key, range_end, start_revision, fragment: true, ..Default::default() };
     let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let opened = source.retry(async |connection: &Connection| {
-        // This read fails if the start revision is that of the last compaction. Older etcds would accept a watch from
-        // there, but leave out the deletions of that revision.
+        // Read the revision before the start, which fails if the source was compacted at `start_revision`. Older versions of
+        // etcd would accept a watch from that revision, but leave out its deletions.
         connection.call::<RangeResponse>(RANGE, &probe(start_revision - 1)).await?;
         let mut responses = connection.stream::<WatchResponse>("Watch/Watch", &request).await?;
         match validate(responses.next().await?)? {
@@ -127,7 +127,8 @@ impl Received {
     }
 
     fn add(&mut self, response: WatchResponse) {
-        // A progress notification may come between two fragments.
+        // A response without events is a progress notification. It does not end the revision, because it may arrive between two
+        // fragments of that revision.
         let ends_revision = !response.fragment && !response.events.is_empty();
         let repeated = self.repeated_count.min(response.events.len());
         self.repeated_count -= repeated;
@@ -150,7 +151,8 @@ impl Received {
     }
 }
 
-/// How many events the next batch has, and whether it ends inside a revision; none if more events are needed first.
+/// Returns how many of `events` go into the next batch, and whether that batch ends in the middle of a revision. Returns `None`
+/// if more events must arrive first.
 fn next_batch(events: &VecDeque<Event>, is_fragment: bool) -> Option<(usize, bool)> {
     let mut complete_count = 0;
     let mut bytes = 0;

@@ -1,7 +1,9 @@
-//! Finds out whether a signal was sent to this process alone, or to its job too.
+//! Finds out whether a signal was sent to this process alone, or also to its job (the command that it runs, and that command's
+//! descendants).
 //!
-//! systemd signals every process of a unit, and a shell signals a whole process group. The receiver cannot see that. So an idle
-//! shell runs beside the job: if the signal has ended that shell, the job has got it too.
+//! systemd signals every process of a unit, and a shell signals a whole process group, but a receiver cannot see who else got a
+//! signal. So an idle shell, the witness, runs beside the job. If the signal has killed the witness, the job has got the signal
+//! too.
 
 use std::os::unix::process::ExitStatusExt;
 use std::process::Stdio;
@@ -13,7 +15,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{STOP_TIMEOUT, spawn};
 
-/// Time for a sender to reach all processes. systemd begins with the main one.
+/// How long to wait after a signal arrives, so that its sender can signal the other processes too. For example, systemd signals
+/// a unit's main process first.
 const SENDING_TIME: Duration = Duration::from_millis(100);
 
 /// The shell's script, which exits with 0 at the end of its input. It ignores SIGQUIT, which would make it dump core,
@@ -21,7 +24,7 @@ const SENDING_TIME: Duration = Duration::from_millis(100);
 const SCRIPT: &str = "trap '' QUIT USR1 USR2 TSTP TTIN; read -r line; exit 0";
 
 pub(super) struct Witness {
-    /// Without `/bin/sh`, every signal counts as sent to this process alone.
+    /// The idle shell, or `None` if `/bin/sh` could not be started. Without it, every signal counts as sent to this process alone.
     shell: Option<Child>,
     ended_at: Option<Instant>,
 }
@@ -41,7 +44,8 @@ impl Witness {
         }
         sleep(SENDING_TIME).await;
         let Some(mut shell) = std::mem::replace(self, Self::start()).shell else { return false };
-        // The wait closes the input. A shell with a pending signal dies by it, however late it is scheduled.
+        // `wait` closes the shell's input, which makes it exit normally. If a signal is pending, the shell dies by that signal
+        // instead, however late it is scheduled.
         let ended = timeout(STOP_TIMEOUT, shell.wait()).await;
         let Ok(Ok(status)) = ended else { return false };
         // A shell that cannot run, or that was killed for lack of memory, says nothing about the job.

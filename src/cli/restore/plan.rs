@@ -1,4 +1,4 @@
-//! Decides how much of a backup's catalog is restored, and prints what was left out.
+//! Decides how much of a backup's catalog (its users, roles, clients and leases) is restored, and prints what was left out.
 //!
 //! # Invariants
 //! Keys that were protected by authentication never become readable without a warning.
@@ -116,7 +116,7 @@ pub(super) fn without_users(BackupCatalog { keeps_revisions, leases, .. }: Backu
     BackupCatalog { keeps_revisions, leases, ..BackupCatalog::default() }
 }
 
-/// Whether the cluster shows that it has authentication disabled.
+/// Whether the cluster is known to have authentication disabled. Returns false if that cannot be read from the cluster.
 pub(super) async fn is_open(client: &KvClient) -> bool {
     let catalog = client.backup_catalog(None).await.ok().and_then(|form| form.into_catalog().ok()?);
     catalog.is_some_and(|catalog| !catalog.auth_enabled)
@@ -128,8 +128,8 @@ async fn is_own(client: &KvClient, origin: BackupOrigin) -> Result<bool, CliErro
     Ok(client.status().await?.cluster_id.is_some_and(|own| own.is_related_to(source)))
 }
 
-/// Whether the backup may be of this cluster, because a later recovery has replaced the cluster ID with an unrelated
-/// one.
+/// Whether the backup may be of this cluster although its cluster ID is unrelated. That is possible if the audit log shows that,
+/// after the backup was made, a recovery gave the cluster an unrelated ID.
 async fn may_be_own(client: &KvClient, origin: BackupOrigin) -> Result<bool, CliError> {
     if origin.cluster_id.is_none() {
         return Ok(false);
@@ -142,8 +142,8 @@ async fn may_be_own(client: &KvClient, origin: BackupOrigin) -> Result<bool, Cli
     }
 }
 
-/// Whether an audit record is of a recovery at or after `time_ms` that generated an unrelated cluster ID. Releases up
-/// to 0.1.3 did that, and their records end in "alone".
+/// Whether an audit record shows a recovery, at or after `time_ms`, that gave the cluster a new ID unrelated to its old one.
+/// Recoveries by releases up to 0.1.3 did that, and their audit records end in "alone".
 fn loses_id_after(record: &AuditRecordForm, time_ms: u64) -> bool {
     record.action == "recover" && record.detail.ends_with("alone") && record.at_ms >= time_ms
 }

@@ -1,6 +1,6 @@
-//! `aspen restore --dry-run` of an entire backup. If the restore would be refused, it fails with that error.
+//! `aspen restore --dry-run` of an entire backup. If the cluster would refuse the restore, the dry run fails with the same error.
 //!
-//! It must never begin a restore, because that would discard the upload of another one.
+//! The dry run must never begin a restore, because that would discard the upload of any other restore in progress.
 
 use aspen_backup::reader::BackupReader;
 use aspen_backup::rows::{At, Rows};

@@ -1,4 +1,5 @@
-//! Prints what the restore, the import or the undo of some keys does, as text or JSON.
+//! Prints, as text or JSON, the changes of a command that writes selected keys: `aspen restore` of some keys, `aspen import
+//! --file` or `aspen undo`.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -16,11 +17,12 @@ use crate::error::CliError;
 use crate::hints::{Reach, Words, quoted};
 use crate::output::{Encoded, Terminal, readable};
 
-/// An action's word in the list of keys, and its line in the summary.
+/// Returns the two texts for an action: its label beside each key in the list, and its description in the summary.
 fn texts(action: Action, plan: &Plan) -> (&'static str, &'static str) {
-    // A file has no revision, so nothing has changed "since".
+    // An import gets its own wording. An exported file has no revision, so its keys cannot be described as "changed since".
     let is_import = plan.rules.basis == Basis::Export;
-    // An undo has no `--replace`, and the other commands refuse it for all keys.
+    // Whether the texts must not suggest `--replace`. `aspen undo` has no such flag, and the other commands refuse it if a
+    // selector matches all keys.
     let lacks_replace = plan.rules.is_undo() || plan.selectors.iter().any(Selector::is_blank);
     match action {
         Action::Create if is_import => ("add", "added"),
@@ -61,7 +63,7 @@ pub(super) fn print(terminal: &mut Terminal<'_>, plan: &mut Plan) -> Result<(), 
             diff::print(terminal, current_value.as_deref(), value.as_deref())?;
         }
     }
-    // The error of a refused undo takes the place of the summary.
+    // If an undo was refused and wrote nothing, its error is printed instead of a summary.
     if plan.refused_key.is_some() && plan.tally.writes == 0 {
         return Ok(());
     }
@@ -126,7 +128,8 @@ fn of_import(tally: &Tally, import: &str, delete: &str) -> String {
     }
 }
 
-/// Says what follows from the result: whether the writes would be atomic, and what `aspen undo` can do.
+/// Prints advice after the result: a warning if a dry run's changes may not be atomic, and the `aspen undo` commands that the
+/// user may want next.
 pub(super) fn advise(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
@@ -139,7 +142,7 @@ pub(super) fn advise(
     if plan.rules.is_dry_run && !plan.fits_one_write() {
         terminal.line("the changes exceed the default limits of one write, so they may not be atomic")?;
     }
-    // The Hiqlite backend, whose clusters have no ID, keeps no history from which to undo.
+    // Suggest no undo for the Hiqlite backend, which keeps no history. Its clusters are recognised by having no cluster ID.
     if client.cluster_id().is_none() {
         return Ok(());
     }
@@ -159,7 +162,8 @@ pub(super) fn advise(
     }
 }
 
-/// The arguments of an undo. They have selectors, because a user who may not read all keys needs them.
+/// Builds the arguments of a suggested `aspen undo`. They repeat the selectors (`--key`, `--prefix` and `--match`), because a
+/// user who may not read all keys cannot undo without them.
 pub(crate) fn undo_command(revisions: &str, selectors: &[Selector]) -> Words {
     let words = Words::of(&["undo", revisions]);
     let flags = selectors.iter().map(|selector| match selector {
@@ -167,8 +171,8 @@ pub(crate) fn undo_command(revisions: &str, selectors: &[Selector]) -> Words {
         Selector::Prefix(prefix) => ("--prefix", OsStr::from_bytes(prefix)),
         Selector::Pattern(pattern) => ("--match", OsStr::from_bytes(pattern)),
     });
-    // The command gets no selectors if one matches all keys, which an undo refuses, or if one cannot be pasted. With
-    // a placeholder in its place, the undo would silently miss that selector's keys.
+    // Omit all selectors in two cases. If one matches all keys, `aspen undo` would refuse it. If one cannot be printed, it would
+    // become a placeholder, and the pasted undo would silently miss that selector's keys.
     if selectors.iter().any(Selector::is_blank) || flags.clone().any(|(_, text)| quoted(text) == PLACEHOLDER)
     {
         return words;
@@ -188,7 +192,7 @@ pub(super) fn several_writes(plan: &Plan) -> String {
     )
 }
 
-/// The error of a command that stopped while it wrote.
+/// Builds the error for a command that failed while it was writing. The error says how many of the planned changes were made.
 pub(super) fn failure(plan: &Plan, cause: CliError) -> CliError {
     CliError::PartlyRestored {
         command: command(plan),

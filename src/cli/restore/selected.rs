@@ -1,5 +1,5 @@
-//! `aspen restore` of some keys, and `aspen import --file`: opens the source and the cluster's current keys, which
-//! [`aspen_backup::undo`] compares.
+//! `aspen restore` of selected keys, and `aspen import --file`. This module opens two sets of keys: those of the source, and the
+//! cluster's current ones. [`aspen_backup::undo`] then compares them.
 
 use std::path::Path;
 
@@ -22,7 +22,8 @@ use crate::output::{Terminal, cell, readable};
 use crate::stored::{Stored, warn_of_conversion};
 use crate::{kv, past};
 
-/// Restores some keys from `stored`, or else from the history.
+/// Restores the selected keys from the backup or backup chain `stored`. If that is `None`, they are restored from the cluster's
+/// own history.
 pub(super) async fn run(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
@@ -43,8 +44,8 @@ pub(super) async fn run(
         ..Rules::of(basis)
     };
     let selection = select(args.keys.selectors(), rules)?;
-    // The cluster is read first, because a chain or a snapshot can take minutes to open, and only writes after this
-    // read are kept.
+    // Read the cluster before opening the source, which can take minutes for a backup chain or a snapshot. Only the writes that
+    // clients make after this read are safe from being overwritten by the restore.
     let current = Rows::of_cluster(client, selection.clone(), At::EachPage.into()).await?;
     let old = match stored {
         Some(stored) => open_stored(client, terminal, &stored, &selection, args).await?,
@@ -52,8 +53,8 @@ pub(super) async fn run(
             .await
             .map_err(explain_compaction)?,
     };
-    // With `--at` or `--rev`, the source is a chain. A chain of this cluster counts as its history, because it proves
-    // which keys did not exist then.
+    // A backup that is read with `--at` or `--rev` is a backup chain. If the chain is of this cluster, treat it like the
+    // cluster's own history, because it too proves which keys did not exist at that point.
     let is_own = old.cluster_id.is_some() && old.cluster_id == client.cluster_id();
     if basis == Basis::Backup && is_own && (args.rev.is_some() || args.at.is_some()) {
         rules.basis = Basis::History;
@@ -96,7 +97,8 @@ pub(crate) async fn import(
 }
 
 fn select(selectors: Vec<Selector>, rules: Rules) -> Result<Selection, CliError> {
-    // An unset shell variable must not revert the whole store.
+    // Refuse `--replace` with a selector that matches all keys. An empty prefix may come from an unset shell variable, and would
+    // revert the whole store.
     if rules.replaces && selectors.iter().any(Selector::is_blank) {
         return Err(CliError::ReplaceOfEmptyPrefix);
     }
@@ -156,8 +158,8 @@ async fn open_history<'c>(
     Ok(deletions.into_rows(start).await?)
 }
 
-/// Prints the period as revisions. A period that is relative to now moves, so a repeated command would undo other
-/// deletions.
+/// Prints the flags that select the same deletions again, by their revisions. Repeating a command with a relative time, such as
+/// `--at 10m`, would cover a later period and so undo other deletions.
 fn note_window(terminal: &mut Terminal<'_>, start: Revision, end: Revision) {
     terminal.note(&format!("to repeat this for the same deletions, pass --rev {start} --until-rev {end}"));
 }
@@ -193,7 +195,7 @@ pub(crate) async fn carry_out(
         ));
     }
     let too_large = if rules.is_dry_run { None } else { write(client, terminal, plan).await? };
-    // A closed pipe must not hide a failure, so the result of printing comes last.
+    // Return a printing error only after the other errors, so that a closed pipe does not hide a failure of the writes.
     let printed = report::print(terminal, plan)
         .and_then(|()| report::advise(client, terminal, reach, plan))
         .and_then(|()| terminal.flush());
@@ -206,8 +208,8 @@ pub(crate) async fn carry_out(
         (None, Some(key)) if tally.writes == 0 => Err(CliError::ChangedSince { count, key }),
         (None, Some(key)) => Err(CliError::ChangedMeanwhile { count, key }),
         _ if rules.is_dry_run => printed.map(|()| Exit::Done),
-        // A conflict is a failure only with `--replace` or `--overwrite`. Without them, an existing key is kept
-        // anyway.
+        // A conflict means that a client wrote the key while this command ran, so the key was kept. That is a failure only with
+        // `--replace` or `--overwrite`. Without them, existing keys are kept anyway.
         _ if (rules.replaces || rules.overwrites) && tally.counts[&Action::Conflict] > 0 => {
             Ok(Exit::NotFound)
         }

@@ -1,4 +1,4 @@
-//! `aspen restore --output`: writes a state of a chain as an ordinary backup, without a cluster.
+//! `aspen restore --output`: converts a backup chain, as of one point in time, into an ordinary backup. It contacts no cluster.
 
 use std::path::Path;
 

@@ -32,7 +32,8 @@ impl Completer for Completion<'_> {
                 .map(|name| Pair { replacement: format!("{name} "), display: name })
                 .collect(),
             Expected::Key => {
-                // The client is new each time, because the runtime does not serve connections between two Tabs.
+                // Create a new client for each completion, because the async runtime does not run between two presses of Tab,
+                // and so cannot keep connections alive.
                 let client = client_of(self.globals, self.known.clone());
                 let level = client.map(|client| self.runtime.block_on(keys::list(&client, &word)));
                 key_candidates(&level.unwrap_or_default(), &word)
@@ -112,8 +113,8 @@ fn key_candidates(level: &Level, prefix: &[u8]) -> Vec<Pair> {
         })
         .collect();
     if !level.is_complete && !candidates.is_empty() {
-        // This entry also keeps the editor from inserting the common prefix of the listed keys, which the other keys
-        // may not have.
+        // Show that the list is incomplete. This extra entry also keeps the line editor from inserting the common prefix of the
+        // listed keys, which the unlisted keys may not share.
         candidates.push(Pair { display: "(and more)".to_owned(), replacement: escape(prefix) });
     }
     candidates

@@ -51,7 +51,8 @@ fn is_private(text: &str) -> bool {
         || text.lines().any(has_password)
 }
 
-/// Whether a line passes a password in one of the ways that `aspen` refuses.
+/// Whether a typed line contains a password as an argument. `aspen` refuses such a command, but the line must still stay out of
+/// the history.
 fn has_password(line: &str) -> bool {
     let words: Vec<_> = line.split([' ', '=']).filter(|word| !word.is_empty()).collect();
     (0..words.len()).any(|at| match &words[at..] {

@@ -13,13 +13,15 @@ use tokio::time::{Instant, timeout_at};
 /// More names than this do not fit a screen.
 const NAMES_MAX_COUNT: usize = 90;
 
-/// Key limit of one request. Most of a page may lie in one directory, so larger pages would gain little.
+/// Key limit of one request. Larger pages would gain little, because most keys of a page may be in the same directory, and so
+/// yield only one name.
 const PAGE_KEYS: i64 = 100;
 
 /// Timeout of a listing. It is short, because the shell does not respond to the keyboard meanwhile.
 const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The keys with a prefix, each cut after the next `/`.
+/// One level of the keys under a prefix, like a directory listing. Each key is cut after the first `/` that follows the prefix:
+/// under `a/`, the key `a/b/c` is listed as `a/b/`.
 #[derive(Default)]
 pub(super) struct Level {
     pub(super) names: Vec<Bytes>,
@@ -37,7 +39,7 @@ pub(super) async fn list(client: &KvClient, prefix: &[u8]) -> Level {
         for kv in page.range.kvs {
             let slash = kv.key.iter().skip(prefix.len()).position(|byte| *byte == b'/');
             let name = kv.key.slice(..slash.map_or(kv.key.len(), |slash| prefix.len() + slash + 1));
-            // The next page skips the rest of a directory.
+            // Start the next page after this name. If the name is a directory, skip all keys in it.
             request.key =
                 if slash.is_some() { KeyRange::prefix(name.clone()).range_end } else { next_key(&name) };
             names.push(name);

@@ -81,7 +81,7 @@ impl Typed {
     }
 
     fn end_word(&mut self) {
-        // Commands that are copied from documents and error messages begin with the program's name.
+        // Drop `aspen` if it is the first word, because commands that are copied from documents and error messages begin with it.
         let word = self.last.take().filter(|(_, word)| !self.words.is_empty() || word != b"aspen");
         self.words.extend(word.map(|(_, word)| OsString::from_vec(word)));
     }
