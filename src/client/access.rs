@@ -1,4 +1,4 @@
-//! Clients, the revision of permissions, and the audit log.
+//! Calls that add, list and revoke the cluster's clients, read the revision of its users and permissions, and read its audit log.
 
 use aspen_model::json::{AuditForm, ClientsForm, NewClient, NewClientForm};
 use bytes::Bytes;
@@ -48,10 +48,12 @@ impl KvClient {
         self.send::<IgnoredAny>(Call { effect: Effect::Change, ..call }).await.map(drop)
     }
 
-    /// A number that rises with each change of users, roles, clients or authentication. The read is linearizable.
+    /// Reads the auth revision: a number that rises whenever users, roles or clients change, or authentication is enabled or
+    /// disabled. The read is linearizable.
     ///
     /// # Errors
-    /// See [`ClientError`]. The route is etcd's, so a refusal is a [`ClientError::NotUnderstood`] with its HTTP status.
+    /// See [`ClientError`]. This call uses a route of etcd's API, whose errors have another format. So a refusal is returned as
+    /// [`ClientError::NotUnderstood`] with its HTTP status.
     pub async fn auth_revision(&self) -> Result<u64, ClientError> {
         let body = Bytes::from_static(b"{}");
         let call = self.call(Method::POST, "/v3/auth/status", body, Repeat::Concurrently);

@@ -22,7 +22,8 @@ const LABEL_MAX_BYTES: usize = 63;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
     has_tls: bool,
-    /// For a Unix socket, its path in hexadecimal digits, because connections are pooled by URI.
+    /// The host and port. For a Unix socket, it is the socket's path in hexadecimal digits, so that the path is part of the URI
+    /// by which connections are pooled.
     authority: Authority,
     pub(crate) is_unix: bool,
 }
@@ -65,8 +66,9 @@ impl FromStr for Address {
     }
 }
 
-/// Adds the default port to a host that has none. A number alone is probably a port, and an overlong word may be a
-/// ticket, which must not be sent to a name server. Both get no port, so that they are refused.
+/// Adds the default port to a host that has none. Returns `None`, so that the address is refused, for two kinds of host. A bare
+/// number is probably a port. A word that is too long for a host name may be a secret ticket, which must not be sent to a name
+/// server.
 fn with_default_port(authority: &Authority) -> Option<Authority> {
     let host = authority.host();
     let is_number = host.bytes().all(|byte| byte.is_ascii_digit());
@@ -77,7 +79,8 @@ fn with_default_port(authority: &Authority) -> Option<Authority> {
     format!("{host}:{DEFAULT_PORT}").parse().ok()
 }
 
-/// The path in `unix://PATH` or `unix:PATH`. In `unix:4600` and `unix:password@host`, `unix` is a host or a user.
+/// Returns the path of an address of the form `unix://PATH` or `unix:PATH`. Returns `None` for `unix:4600` and
+/// `unix:password@host`, in which `unix` is a host name or a user name.
 fn given_socket_path(address: &str) -> Option<&str> {
     let rest = address.strip_prefix("unix:")?;
     let is_port = rest.trim_end_matches('/').parse::<u64>().is_ok();
@@ -119,7 +122,7 @@ impl Address {
         self.authority.as_str()
     }
 
-    /// The `host` header of a request. Nodes refuse names that they do not know, on a Unix socket too.
+    /// The value for a request's `Host` header. A node refuses requests with a host name that it does not know, even on a Unix socket.
     pub fn host_header(&self) -> &str {
         if self.is_unix { "localhost" } else { self.authority() }
     }
@@ -160,10 +163,10 @@ impl Address {
     }
 }
 
-/// The addresses of a client. The one that answered last is tried first.
+/// The member addresses to which a client sends its requests. The address that answered last is tried first.
 ///
 /// # Invariants
-/// It holds the configured addresses and at most one more, which a node named as the leader's.
+/// It holds the configured addresses, and at most one more: an address that a node has reported as the leader's.
 #[derive(Debug)]
 pub(super) struct Targets {
     given: Vec<Address>,
@@ -179,8 +182,8 @@ impl Targets {
     /// All addresses in the order to try them.
     pub(super) fn in_order(&self) -> Vec<Address> {
         let preferred = self.preferred().clone();
-        // The others follow in round-robin order, so that the clients of different failed members move to different
-        // members.
+        // The other addresses follow in the configured order, starting after the preferred one and wrapping around. So clients
+        // that preferred different members also fall back to different members.
         let at = self.given.iter().position(|address| *address == preferred);
         let start = at.map_or(0, |at| at + 1);
         let (before, after) = self.given.split_at(start);
@@ -211,11 +214,11 @@ impl Targets {
     }
 }
 
-/// Returns the leader's address from a hint that the node at `from` gave, if it is safe to follow.
+/// Returns the leader's address `http_addr`, which the node at `from` has reported, if it is safe to send requests there.
 ///
-/// Another machine's loopback or unspecified address would lead to this machine, and send the token to whatever listens
-/// here. A Unix socket or a plain loopback port does not show whether the network needs TLS, so a hint from there is
-/// never followed to another machine.
+/// A loopback or unspecified address that another machine reports would lead to this machine, and the token would go to whatever
+/// listens here. If `from` is a Unix socket or a loopback port without TLS, the client cannot tell whether the network needs
+/// TLS. So it never follows such a node's report to another machine.
 pub(super) fn hinted(from: &Address, http_addr: SocketAddr) -> Option<Address> {
     let ip = http_addr.ip().to_canonical();
     let is_safe = if ip.is_loopback() { from.is_loopback() } else { from.has_tls || !from.is_loopback() };

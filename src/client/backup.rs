@@ -17,10 +17,12 @@ use super::{Address, ClientError, Decoded, Effect, KvClient, to_json};
 /// Timeout for the next chunk of a backup. A node with a slow disk may pause for a long time.
 const CHUNK_TIMEOUT_MS: u64 = 30_000;
 
-/// The most of `CHUNK_TIMEOUT_MS` that is used up while this process is suspended, for example by Ctrl-Z.
+/// The wait for a chunk is counted in steps of this length. So a suspension of this process, for example by Ctrl-Z, uses up at
+/// most one step of `CHUNK_TIMEOUT_MS`.
 const WAIT_STEP_MS: u64 = 1_000;
 
-/// Time to report the progress of a chain. A node answers within a second, and the next report follows in seconds.
+/// Timeout of the request that reports a backup chain's progress to the cluster. It can be short, because a node answers within
+/// a second, and the next report follows a few seconds later.
 const PROGRESS_TIMEOUT_MS: u64 = 1_500;
 
 /// The bytes of a backup, as a node streams them. The caller must decode them to verify that the backup is complete.
@@ -80,7 +82,8 @@ impl KvClient {
         };
         let Some(revision) = revision else { return self.open_backup(&format!("/backup?{query}")).await };
         match self.open_backup(&format!("/backup/at?revision={revision}&{query}")).await {
-            // On this route, a node of 0.1.3 refuses unknown parameters.
+            // A node of release 0.1.3 refuses the format parameters on `/backup/at`, because it does not know them. Retry
+            // without them.
             Err(error) if format == BackupFormat::Automatic && error.code() == "bad_request" => {
                 self.backup_at(revision).await
             }
@@ -114,7 +117,8 @@ impl KvClient {
         self.get_json(format!("/backup/catalog{query}")).await
     }
 
-    /// Reports that a backup chain is restorable up to `behind` ago, for the status and the metrics.
+    /// Tells the cluster how far a backup chain has come: the chain can restore the state of `behind` ago. The cluster shows
+    /// this in its status and metrics.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -195,8 +199,9 @@ impl BackupBody {
     }
 }
 
-/// Waits for `work` until this process has run for `timeout_ms`. A single timer would expire during a pause of the process, before the
-/// connection could read what has arrived meanwhile.
+/// Waits for `work`, or returns `None` after `timeout_ms`. Time during which this process is suspended barely counts, because
+/// the wait consists of many short timers. One long timer would expire during the suspension, before the connection could read
+/// the data that has arrived meanwhile.
 async fn within_running_time<T>(timeout_ms: u64, work: impl Future<Output = T>) -> Option<T> {
     let mut work = std::pin::pin!(work);
     for _ in 0..timeout_ms / WAIT_STEP_MS {

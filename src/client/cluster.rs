@@ -95,7 +95,8 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn remove_peer(&self, node_id: NodeId) -> Result<PeersForm, ClientError> {
-        // A second attempt would be refused, because the node no longer knows the peer.
+        // This request is never retried. If the first attempt took effect, a retry would be refused, because the node no longer
+        // knows the peer.
         let call = self.call(Method::DELETE, format!("/peers/{node_id}"), Bytes::new(), Repeat::Never);
         self.send(Call { effect: Effect::Change, probes_first: false, ..call }).await
     }
@@ -106,7 +107,7 @@ impl KvClient {
     /// See [`ClientError`].
     pub async fn init(&self) -> Result<ClusterStatus, ClientError> {
         let call = self.slow_call("/init", Bytes::new(), Repeat::Never);
-        // The request names no cluster, because it creates the cluster's ID.
+        // The request is sent without the client's expected cluster ID, because it creates a new cluster with a new ID.
         self.send(Call { of_any_cluster: true, probes_first: false, ..call }).await
     }
 
@@ -169,7 +170,8 @@ impl KvClient {
         Ok(leader)
     }
 
-    /// Ends the downgrade window, and raises the cluster version. The previous release cannot be reinstalled afterwards.
+    /// Finishes an upgrade: raises the cluster version now, and so ends the period in which members can still be downgraded. The
+    /// previous release cannot be reinstalled afterwards.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -221,8 +223,8 @@ impl KvClient {
         self.send(self.call(Method::GET, path, Bytes::new(), Repeat::Concurrently)).await
     }
 
-    /// Reads one node's view, which includes only what it learns from other nodes within a second. A ready node is
-    /// preferred.
+    /// Sends a GET request that one node answers from its own view of the cluster. The answer includes only what that node
+    /// learns from the others within a second. The client prefers to ask a node that is ready.
     async fn get_node_view<R: DeserializeOwned>(
         &self,
         path: &'static str,

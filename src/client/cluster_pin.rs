@@ -15,12 +15,12 @@ use super::{Address, BuildError, KnownClusters};
 use crate::cluster_header::ClusterHeader;
 use crate::error::ClusterMismatch;
 
-/// Timeout for saving the ID of the cluster that answered. If the ID is not saved, the next process accepts any
-/// cluster.
+/// Timeout for saving the cluster's ID to disk, for later processes that use the same addresses. If the ID is not saved, the
+/// next process accepts any cluster.
 const REMEMBER_TIMEOUT_MS: u64 = 1_000;
 
-/// The client's cluster: the configured one, else the remembered one, else the first that a response names. It never
-/// changes.
+/// The one cluster whose responses this client accepts. It is the cluster that the caller configured, or else the one that an
+/// earlier process saved for these addresses, or else the first one that a response names. Once set, it never changes.
 #[derive(Debug, Default)]
 pub(super) struct PinnedCluster {
     pinned: OnceLock<ClusterHeader>,
@@ -74,8 +74,9 @@ impl PinnedCluster {
         self.pinned.get().map(ClusterHeader::value)
     }
 
-    /// Returns the mismatch if a response names another cluster than the pinned one. If none is pinned yet, it pins the
-    /// named cluster. A node names no cluster if it belongs to none, or if its backend has no cluster IDs.
+    /// Checks the cluster ID in a response's headers, and returns a mismatch if it differs from the pinned ID. If no cluster is
+    /// pinned yet, this pins the response's cluster. A response without an ID passes: a node sends none if it belongs to no
+    /// cluster, or if its backend has no cluster IDs.
     pub(super) fn check_response(&self, headers: &HeaderMap) -> Option<ClusterMismatch> {
         let named = headers.get(ClusterHeader::NAME)?;
         if self.pinned.get().is_none_or(|pinned| pinned.value() != named) {

@@ -9,14 +9,15 @@ pub(super) const NO_QUORUM: &str = "no_quorum";
 /// The node is no longer a member.
 pub(super) const REMOVED: &str = "removed";
 
-/// Further codes that a retry may resolve, in addition to [`KvError::TRANSIENT_CODES`]. The request has changed
-/// nothing.
+/// Error codes after which a retry may succeed, in addition to [`KvError::TRANSIENT_CODES`]. A request that failed with one of
+/// them has changed nothing.
 const TRANSIENT: [&str; 3] = ["backups_full", "broken_body", OTHER_CLUSTER];
 
 /// Codes with which the node does not know whether the request took effect.
 pub(crate) const UNCERTAIN: [&str; 5] = ["outcome_unknown", "timeout", "stopping", "storage", "internal"];
 
-/// Codes for a failure of the node that a request is about. Asking another member would give the same error.
+/// Error codes that say that the node which a request is about has failed, and not the member that answered. Asking another
+/// member would give the same error.
 const OF_A_NODE: [&str; 3] = ["node_unreachable", "node_silent", "node_busy"];
 
 /// Whether the cluster was unable to serve the request, as opposed to refusing it.

@@ -14,8 +14,8 @@ const UNKNOWN_OUTCOME_CODES: [&str; 2] = ["outcome_unknown", "timeout"];
 /// Advice for when the cluster that answers is not the remembered one.
 const CHANGED_CLUSTER_ACTION: &str = "the node has probably lost its data directory and bootstrapped a new, empty cluster. Stop it, then put the directory back, or remove the node and let it join again. If you expect the new cluster, as after `aspen-node recover`, confirm its ID once";
 
-/// Advice for when the answering cluster and the client's are related by a recovery. The IDs do not show which is the
-/// newer one.
+/// Advice for when the answering cluster is not the one that the client expects, but one of the two was recovered from the other
+/// by `aspen-node recover`. Their IDs do not show which is the newer one.
 const RECOVERED_ACTION: &str = "`aspen-node recover` keeps the data, and gives the cluster a new ID. If this node is in the recovered cluster, confirm its ID, and restart the clients with it";
 
 /// Why a client could not be made.
@@ -42,7 +42,7 @@ pub enum Effect {
     Write,
     /// The cluster's configuration was changed, such as its members, tickets or users.
     Change,
-    /// A restore was begun, continued or aborted. The keys are as they were.
+    /// The upload of a restore was begun, continued or aborted. The cluster's keys are unchanged.
     Staging,
 }
 
@@ -101,7 +101,7 @@ pub enum ClientError {
         found: ClusterId,
         /// Whether the client's cluster was remembered from an earlier run, and not given by the caller.
         is_remembered: bool,
-        /// The failure at an address where nothing answered.
+        /// Why another address gave no answer at all, if there was such an address.
         elsewhere: Option<String>,
         /// The effect that the request may have had, in either cluster.
         outcome_unknown: Option<Effect>,
@@ -124,7 +124,8 @@ pub enum ClientError {
         /// The reason.
         reason: String,
     },
-    /// The key with which this client held or waited for a lock or a leadership is gone.
+    /// This client has lost its place in a lock or an election: the key with which it held the lock or leadership, or waited for
+    /// it, no longer exists.
     #[error("the key {} was deleted, by another client or because its lease expired", .key.escape_ascii())]
     OutOfQueue {
         /// The key.
@@ -230,20 +231,21 @@ impl ClientError {
         }
     }
 
-    /// Whether waiting may help: the cluster [is unavailable](Self::is_unavailable), and no other cluster has replaced
-    /// it.
+    /// Whether waiting may help: the cluster [is unavailable](Self::is_unavailable), but has not been replaced by another cluster.
     pub fn is_outage(&self) -> bool {
-        // The client's own cluster may still return at an unresponsive address, unless that cluster was recovered.
+        // An answer from another cluster means that the client's cluster was replaced only if no address was unresponsive.
+        // Otherwise, the client's cluster may still come back at that address. It will not if a recovery has given it a new ID.
         let is_replaced = matches!(self, Self::OtherCluster { elsewhere: None, .. });
         self.is_unavailable() && !is_replaced && !self.is_after_recovery()
     }
 
-    /// Whether a node has answered whose cluster [is related](ClusterId::is_related_to) to the client's by a recovery.
+    /// Whether this error says that a node of another cluster answered, and that cluster [is related](ClusterId::is_related_to)
+    /// to the client's: one of the two was recovered from the other.
     pub(super) fn is_after_recovery(&self) -> bool {
         matches!(self, Self::OtherCluster { asked, found, .. } if found.is_related_to(*asked))
     }
 
-    /// Adds the failure at an address where nothing answered.
+    /// If this error says that another cluster answered, adds `failure`: the reason why a different address gave no answer at all.
     pub(super) fn with_failure_elsewhere(mut self, failure: &Option<String>) -> Self {
         if let Self::OtherCluster { elsewhere, .. } = &mut self {
             elsewhere.clone_from(failure);

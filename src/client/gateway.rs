@@ -14,7 +14,7 @@ use crate::retry::Attempt;
 
 const CHECK_STATUS: &str = "check the cluster with `aspen status`, and try again";
 
-/// The user and the role that a request is about. etcd's texts leave them out.
+/// The user and the role that a request is about. The translated error needs their names, which etcd's error texts leave out.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Subject {
     pub(super) user: String,
@@ -24,12 +24,13 @@ pub(super) struct Subject {
 #[derive(Deserialize)]
 struct GatewayError {
     error: String,
-    /// Why the node has refused the token, which etcd's text does not say.
+    /// Aspen's own error, which a node adds to etcd's if it has refused the token. It gives the reason, which etcd's text does not.
     aspen: Option<ErrorBody>,
 }
 
 impl Subject {
-    /// Rewrites an error of the gateway, and leaves any other outcome as it is.
+    /// If `attempt` holds an error response in the gateway's format, rewrites its body to Aspen's error format. Any other
+    /// outcome is left unchanged.
     pub(super) fn translate(&self, attempt: &mut Attempt, login: Option<&Login>) {
         let Attempt::Answered { status, body } = attempt else { return };
         let Ok(GatewayError { error, aspen }) = serde_json::from_slice(body) else { return };

@@ -23,14 +23,15 @@ impl KvClient {
     /// # Errors
     /// Those of [`Self::revision_at`].
     pub async fn revision_ago(&self, ago: Duration) -> Result<RevisionAtForm, ClientError> {
-        // Retries during an election must not move the time towards the present.
+        // Add the time that the request for the cluster's clock takes to `ago`. That request can be slow if it is retried during
+        // an election, and the result would then be for a later moment than the caller meant.
         let began = std::time::Instant::now();
         let now_ms = self.revision_times(Revision(0), Revision(0)).await?.now_ms;
         let ago_ms = u64::try_from(ago.saturating_add(began.elapsed()).as_millis()).unwrap_or(u64::MAX);
         self.revision_at(now_ms.saturating_sub(ago_ms)).await
     }
 
-    /// One page of the times of the revisions from `from` to `to`, both included.
+    /// Reads one page of the timestamps of the revisions `from` to `to`, both included.
     ///
     /// # Errors
     /// See [`ClientError`].

@@ -3,8 +3,8 @@
 
 use std::path::{Path, PathBuf};
 
-/// Whether a path with a literal `~` names a file or a directory that is not empty. Such a path is never expanded,
-/// because its data would seem to be lost. A path that cannot be inspected counts as in use.
+/// Whether the path, with its `~` taken literally, names a file or a non-empty directory. Such a path is never expanded, because
+/// the data stored there would then seem to be lost. A path that cannot be inspected counts as in use.
 pub fn is_in_use(path: &Path) -> bool {
     match path.read_dir() {
         Ok(mut entries) => entries.next().is_some(),

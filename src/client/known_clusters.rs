@@ -21,7 +21,7 @@ use uuid::Uuid;
 
 use super::Address;
 
-/// The clusters that answered at addresses before.
+/// The saved record of which cluster last answered at each address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KnownClusters {
     dir: PathBuf,
@@ -70,7 +70,7 @@ impl KnownClusters {
     }
 }
 
-/// Without the sync, a power cut could leave an empty file under the address's name.
+/// Writes the cluster ID to a file, and syncs it. Without the sync, a power cut could leave the address's file empty.
 fn write_synced(path: &Path, cluster_id: ClusterId) -> io::Result<()> {
     let mut file = File::create_new(path)?;
     writeln!(file, "{cluster_id}")?;

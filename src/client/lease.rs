@@ -16,17 +16,18 @@ use tokio::time::Instant;
 use super::request::{Call, Repeat};
 use super::{ClientError, KvClient, to_json};
 
-/// Renewals of a lease within its time to live.
+/// How many times a lease is renewed within one TTL.
 const RENEWALS_PER_TTL: u32 = 3;
 
-/// The most attempts of one renewal in flight. They cost a node little, and a load balancer may choose a failed member
-/// repeatedly.
+/// Maximum number of concurrent attempts at one lease renewal. Several are allowed because a renewal costs a node little, and a
+/// load balancer may send repeated attempts to the same failed member.
 const RENEWAL_ATTEMPTS_COUNT: usize = 5;
 
 /// Pause before a failed renewal, or a failed check of the held key, is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// Time after which a watched key is read again. A member that lags would not show its deletion.
+/// While the client watches a key for its deletion, it also reads the key at this interval. The watch alone would not report the
+/// deletion if its member lags.
 const REREAD_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The guard of a lock or a leadership: this client's lease, and the key that is attached to it.
@@ -86,14 +87,15 @@ impl KvClient {
         self.send(self.call(Method::DELETE, format!("/leases/{lease}"), Bytes::new(), Repeat::Freely)).await
     }
 
-    /// Waits until this client holds the lock or leadership `name`, with a new lease. Other clients can read `value` in
-    /// its key.
+    /// Waits until this client holds the lock or leadership `name`, with a new lease. `value` is stored in this client's key,
+    /// where other clients can read it.
     ///
-    /// It waits through any outage, but not past a recovery of the cluster. It keeps its place in the queue if its lease
-    /// survives, and otherwise queues again.
+    /// The wait continues through any outage, but fails if the cluster goes through a disaster recovery. The client keeps its
+    /// place in the queue if its lease survives the outage, and otherwise queues again.
     ///
     /// # Errors
-    /// See [`ClientError`]. An outage is an error only if the cluster has never served this client, whose addresses may be wrong.
+    /// See [`ClientError`]. An outage is an error only if the cluster has never served this client, because the client's
+    /// addresses may then be wrong.
     pub async fn hold(
         &self,
         name: impl Into<Bytes>,
@@ -114,8 +116,9 @@ impl KvClient {
         }
     }
 
-    /// Like [`KvClient::hold`], but if another client holds the name when `give_up` completes, it leaves the queue and
-    /// returns that client's key. A free name is taken even if `give_up` is ready at once.
+    /// Like [`KvClient::hold`], but stops waiting when `give_up` completes. If another client holds `name` at that time, this
+    /// client leaves the queue and returns the holder's key. If `name` is free, this client takes it even if `give_up` is ready
+    /// at once.
     ///
     /// # Errors
     /// See [`ClientError`]. A client that cannot renew its lease in time while it waits gets [`ClientError::OutOfQueue`], or the
@@ -130,9 +133,9 @@ impl KvClient {
         self.hold_or_resume(&name.into(), &value.into(), ttl_s, &mut None, give_up).await
     }
 
-    /// Like [`KvClient::hold_unless`], but stores the ID of its lease in `lease`. After an error, another call with
-    /// that ID resumes at the same position in the queue. Otherwise the abandoned key would block the name until its
-    /// lease expires.
+    /// Like [`KvClient::hold_unless`], but stores the lease's ID in `lease`. After an error, the caller can pass that ID to
+    /// another call, which resumes at the same position in the queue. If the caller queued again with a new lease, its old key
+    /// would block `name` until the old lease expired.
     ///
     /// # Errors
     /// Those of [`KvClient::hold_unless`].
@@ -159,7 +162,7 @@ impl KvClient {
         Ok(Err(holder))
     }
 
-    /// The key of the client that holds a name, if any does.
+    /// Returns the key of the client that holds the lock or leadership `name`, if any client does.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -167,7 +170,8 @@ impl KvClient {
         self.find_in_queue(name, |created| Some(-created)).await
     }
 
-    /// Joins the queue of a name, or resumes at the position of the lease `id`. The caller must then wait for its turn.
+    /// Puts this client's key in the queue for the lock `name`. If `id` names a lease that still exists, the client keeps that
+    /// lease and its position in the queue. The caller must then wait for its turn.
     async fn enqueue(
         &self,
         name: &[u8],
@@ -197,7 +201,7 @@ impl KvClient {
             loop {
                 match self.await_turn(name, key.clone(), created).await {
                     Err(error @ ClientError::OutOfQueue { .. }) => return Err(error),
-                    // Only the renewals decide whether an outage has lasted too long.
+                    // Keep waiting during an outage. The wait ends if the lease renewals, which run concurrently, fail for too long.
                     Err(error) if error.is_unavailable() && !error.is_after_recovery() => {}
                     turn => return turn,
                 }
@@ -205,32 +209,34 @@ impl KvClient {
             }
         };
         tokio::select! {
-            // If both branches are ready, the lease may have expired, so the client must not take its turn.
+            // Check the lease first. If renewing has failed just as the client's turn has come, the lease may have expired, so
+            // the client must not take the lock.
             biased;
             lost = held.renew(Duration::ZERO) => return Err(lost),
             turn = Box::pin(turn) => turn?,
         }
-        // After an outage, the caller would otherwise begin its work with a lease that is about to end.
+        // Renew now if a renewal is due, as it may be after an outage. Otherwise the caller would begin its work with a lease
+        // that is about to expire.
         if Instant::now() >= held.renewal_due_at() {
             held.renew_once(Duration::ZERO).await?;
         }
         Ok(())
     }
 
-    /// Waits until no key of a queue is older than the client's own one.
+    /// Waits until `own`, this client's key, is the oldest key in the queue for `name`.
     async fn await_turn(&self, name: &[u8], own: Bytes, created: Revision) -> Result<(), ClientError> {
         let newest_before = |other: i64| (other < i64::from(created)).then_some(other);
         while let Some(before) = self.find_in_queue(name, newest_before).await? {
             self.await_end_of(&before.key, before.create_revision.into()).await?;
         }
-        // No older key can come back, so the turn has come if the client's own key is still there.
+        // All older keys are gone and cannot come back. So this client holds the lock, provided that its own key still exists.
         match self.get(own.clone()).await? {
             Some(kv) if kv.create_revision == i64::from(created) => Ok(()),
             _ => Err(ClientError::OutOfQueue { key: own }),
         }
     }
 
-    /// Waits until the key that was created at a revision is deleted.
+    /// Waits until `key`, which was created at the revision `created`, is deleted.
     async fn await_end_of(&self, key: &Bytes, created: Revision) -> Result<(), ClientError> {
         loop {
             let read = self.range(KeyRange::key(key.clone())).await?;
@@ -245,7 +251,8 @@ impl KvClient {
         }
     }
 
-    /// Returns the key in a queue whose create revision has the highest `rank`. Keys without a rank are skipped.
+    /// Calls `rank` with the create revision of each key in the queue for `name`, and returns the key with the highest result.
+    /// Keys for which `rank` returns `None` are skipped.
     async fn find_in_queue(
         &self,
         name: &[u8],
@@ -277,14 +284,17 @@ impl Held {
         self.ends_at
     }
 
-    /// Renews the lease until that fails or the key is deleted, and returns the reason. It can be dropped at any time.
+    /// Keeps renewing the lease until the lock is lost, because renewing fails or the key is deleted. Returns the reason. The
+    /// future can be dropped at any time.
     pub async fn lost(&mut self) -> ClientError {
         self.lost_but_for(Duration::ZERO).await
     }
 
-    /// Like [`Held::lost`], but gives up on renewing when `left` of the TTL remains, so that the caller has time to
-    /// stop the work that needs the lease. No time remains if the cluster reports that the lease or the key is gone, or
-    /// after a recovery of the cluster, which may have lost the key.
+    /// Like [`Held::lost`], but if renewals keep failing, returns while the lease still has `left` to live. The caller can use
+    /// that time to stop the work that needs the lease.
+    ///
+    /// The caller gets no such time if the cluster reports that the lease or the key is gone, or after a disaster recovery of
+    /// the cluster, which may have lost the key.
     pub async fn lost_but_for(&mut self, left: Duration) -> ClientError {
         let client = self.client.clone();
         let key = self.key.clone();
@@ -294,7 +304,8 @@ impl Held {
                 match client.await_end_of(&key, created).await {
                     Ok(()) => return ClientError::OutOfQueue { key },
                     Err(error) if error.is_after_recovery() => return error,
-                    // Only the renewals decide whether an outage has lasted too long.
+                    // Keep waiting during an outage. The lock counts as lost if the lease renewals, which run concurrently, fail
+                    // for too long.
                     Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
                 }
             }

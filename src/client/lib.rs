@@ -84,12 +84,13 @@ const TIMEOUT_MS: u64 = 20_000;
 /// Timeout, including retries, for an operation that waits for other nodes, such as adding a learner.
 const SLOW_TIMEOUT_MS: u64 = 45_000;
 
-/// Time for one attempt of such an operation. The node's own limit is shorter, so that its answer arrives
-/// first.
+/// Timeout for one attempt of an operation that waits for other nodes. It is longer than the node's own timeout, so that the
+/// node's answer arrives before the client gives up.
 const SLOW_ATTEMPT_TIMEOUT_MS: u64 = limits::HTTP_REQUEST_TIMEOUT_MS + 1_000;
 
-/// The most retries, each with a newer `since`, of a write whose session the cluster may have forgotten. The cluster
-/// forgets sessions between two attempts only while thousands of clients write at once.
+/// Maximum number of retries of a write that is refused because the cluster may have forgotten its session. Each retry carries a
+/// newer `since`, which is a revision that the client has seen. The cluster forgets further sessions between two attempts only
+/// while thousands of clients write at once.
 const SINCE_MAX_RETRIES: usize = 5;
 
 const _: () = assert!(limits::CLIENT_ATTEMPT_TIMEOUT_MS * 2 < TIMEOUT_MS);
@@ -128,12 +129,13 @@ pub struct KvClientBuilder {
     retry_budget: Option<RetryBudget>,
 }
 
-// The connector's trait objects would cost the builder these two auto traits. The builder only stores the connector, so
-// a panic cannot leave it half changed.
+// The connector contains trait objects, so the builder would not be `UnwindSafe` or `RefUnwindSafe` automatically. Implementing
+// both is safe: the builder only stores the connector, so a panic cannot leave the connector half changed.
 impl UnwindSafe for KvClientBuilder {}
 impl RefUnwindSafe for KvClientBuilder {}
 
-// Programs may rely on the auto traits of released types, which a private field can remove.
+// Checks at compile time that public types keep their auto traits. Programs may rely on these traits, and a new private field
+// can remove them.
 const _: () = {
     const fn has_auto_traits<T: Send + Sync + Unpin + UnwindSafe + RefUnwindSafe>() {}
     has_auto_traits::<(KvClientBuilder, Address, ParseAddressError, KnownClusters, HttpToken, TlsFiles)>();
@@ -167,8 +169,9 @@ impl KvClientBuilder {
         self
     }
 
-    /// Saves which cluster answers at the addresses, so that the next run of the program is pinned to the same cluster.
-    /// A cluster that is given to [`KvClientBuilder::cluster_id`] replaces the saved one once it answers.
+    /// Saves in `known` which cluster answers at the client's addresses, so that the next run of the program accepts only the
+    /// same cluster. If a cluster ID is given to [`KvClientBuilder::cluster_id`], it replaces the saved ID once that cluster
+    /// answers.
     pub fn known_clusters(mut self, known: KnownClusters) -> Self {
         self.known_clusters = Some(known);
         self
@@ -186,7 +189,7 @@ impl KvClientBuilder {
         self
     }
 
-    /// Sets the files for addresses that begin with `https://`.
+    /// Sets the TLS certificate and key files, which are used for addresses that begin with `https://`.
     pub fn tls(mut self, files: TlsFiles) -> Self {
         self.tls = files;
         self
@@ -211,7 +214,8 @@ impl KvClientBuilder {
         self
     }
 
-    /// Like [`KvClientBuilder::impatient`] if there is no quorum, but waits five seconds for a node that is starting.
+    /// Fails early if there is no quorum, like [`KvClientBuilder::impatient`]. But if no address accepts connections, it keeps
+    /// trying for five seconds, because a node may be starting.
     pub fn impatient_without_quorum(mut self) -> Self {
         self.retry_budget = Some(RetryBudget::FOR_SCRIPTS);
         self
@@ -325,7 +329,8 @@ impl KvClient {
         self.delete_range(KeyRange::key(key)).await
     }
 
-    /// Deletes all keys with a prefix. More than [`limits::DELETE_CEILING_KEYS`] are deleted by several writes.
+    /// Deletes all keys with a prefix. If there are more than [`limits::DELETE_CEILING_KEYS`], the deletion is split into
+    /// several writes.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -357,7 +362,8 @@ impl KvClient {
                         && !refused.is_outcome_unknown()
                         && (is_all || part_keys > 1) =>
                 {
-                    // Even a part of the range can be too large if its values are long.
+                    // If the refused delete already covered only a part of the range, halve that part. Even a part can be too
+                    // large if its values are long.
                     if !is_all {
                         part_keys = (part_keys / 2).max(1);
                     }
@@ -370,7 +376,7 @@ impl KvClient {
         }
     }
 
-    /// Returns the start of `range` that contains at most its first `keys` keys.
+    /// Returns `range`, shortened at its end so that it contains at most `keys` keys.
     async fn first_of(
         &self,
         range: &KeyRange,
@@ -396,7 +402,7 @@ impl KvClient {
         Ok(Deleted { revision: reply.revision.into(), deleted: u64::try_from(deleted).unwrap_or(0) })
     }
 
-    /// Compares, then runs one of two lists of operations.
+    /// Runs a transaction: evaluates its comparisons, and then runs one of its two lists of operations.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -404,8 +410,8 @@ impl KvClient {
         self.write(Request::new(txn), Deadline::after(self.inner.timeout)).await
     }
 
-    /// Compacts the history, so that `revision` is the oldest readable one. It does nothing if a later revision is the
-    /// oldest already.
+    /// Compacts the history, so that `revision` becomes the oldest readable revision. Does nothing if the history is already
+    /// compacted beyond `revision`.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -415,7 +421,7 @@ impl KvClient {
 
     async fn write(&self, request: Request, deadline: Deadline) -> Result<Reply, ClientError> {
         request.validate()?;
-        // Without a session, a transaction that only reads does not enter the log.
+        // Send a read-only transaction without a session, so that the cluster need not write it to the Raft log.
         if matches!(request.op(), Op::Txn(txn) if txn.only_reads()) {
             return self.send_write(&request, deadline).await;
         }
@@ -434,12 +440,13 @@ impl KvClient {
         result
     }
 
-    /// Reads a revision from any member before the first write. A cluster that has forgotten sessions accepts the retry
-    /// of a write only if the client had seen a revision before the first attempt.
+    /// Learns a revision from any member, before the client's first write. Each write carries a revision that the client saw
+    /// before it first sent the write. Once the cluster has forgotten some sessions, it needs that revision to tell a new write
+    /// from a retry.
     async fn learn_a_revision(&self, deadline: Deadline) -> Result<(), ClientError> {
         let read = RangeRequest { serializable: true, ..RangeRequest::get(next_key(b"")) };
         match self.read_until(read, deadline).await {
-            // A client that is limited to some keys may not read this one.
+            // The client may lack the permission to read this key. It then takes the revision from the health check.
             Err(ClientError::Refused { error, .. }) if error.code == "permission_denied" => {
                 self.note_revision(Revision(self.health().await?.revision));
                 Ok(())
@@ -448,8 +455,9 @@ impl KvClient {
         }
     }
 
-    /// Sends a write in the session of its slot. If the cluster may have forgotten the session, and no earlier attempt
-    /// can have taken effect, the write is sent again with a newer `since`.
+    /// Sends a write in the session of `slot`. The cluster refuses the write if it may have forgotten that session after the
+    /// revision `since`, which the write carries. The write is then sent again with a newer `since`, unless an earlier attempt
+    /// may have taken effect.
     async fn write_in(
         &self,
         slot: &SessionSlot<'_>,
@@ -488,8 +496,8 @@ impl KvClient {
     }
 }
 
-/// Returns the `since` for retrying a write that was refused with `session_expired`. Returns `None` for other errors,
-/// and if an earlier attempt may have been applied.
+/// If a write was refused with `session_expired`, returns the revision up to which the cluster has forgotten sessions. The retry
+/// sends that revision as its `since`. Returns `None` for other errors, and if an earlier attempt may have been applied.
 fn newer_since(error: &ClientError) -> Option<Revision> {
     match error {
         ClientError::Refused { error, outcome_unknown: None, .. } if error.code == "session_expired" => {
@@ -499,8 +507,8 @@ fn newer_since(error: &ClientError) -> Option<Revision> {
     }
 }
 
-/// A reply with its keys and values decoded. Decoding is part of parsing, so that a reply which cannot be decoded
-/// counts as an attempt with an unknown outcome.
+/// A reply whose keys and values are decoded from base64 during parsing. A reply that cannot be decoded thus fails to parse, and
+/// its attempt counts as having an unknown outcome.
 struct Decoded<T>(T);
 
 impl<'de> Deserialize<'de> for Decoded<Reply> {

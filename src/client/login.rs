@@ -36,7 +36,8 @@ impl Login {
         self.lock().clone()
     }
 
-    /// Replaces a session whose token was refused, unless another request has already done so.
+    /// Returns the session to use after a node has refused the token of `refused`. Starts a new session, unless another request
+    /// has already replaced `refused`.
     pub(super) fn session_after(&self, refused: &Session) -> Session {
         let mut current = self.lock();
         if Arc::ptr_eq(&current, refused) {
@@ -67,8 +68,8 @@ fn token<'de, D: Deserializer<'de>>(deserializer: D) -> Result<HttpToken, D::Err
     HttpToken::new(&String::deserialize(deserializer)?).map_err(D::Error::custom)
 }
 
-/// Whether an expired token can have caused the error. That includes `not_operator`: a node that has no token
-/// configured falls back to checking the sender's uid.
+/// Whether an expired login token may have caused the error. That includes `not_operator`, because a node that has no bearer
+/// token configured falls back to checking the sender's Unix user ID.
 pub(super) fn may_have_expired(error: &ClientError) -> bool {
     matches!(error.code(), "unauthenticated" | "unauthorized" | "not_operator")
         || matches!(error, ClientError::NotUnderstood { status: 401, .. })

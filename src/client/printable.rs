@@ -11,7 +11,7 @@ pub use self::passwords::{
     address_without_password, without_passwords, without_passwords_of, without_passwords_of_arguments,
 };
 
-/// Characters of a server's response that an error quotes. It is enough for any error of etcd or Aspen.
+/// Maximum number of characters that an error message quotes from a server's response. It is enough for any error of etcd or Aspen.
 const EXCERPT_MAX_CHARS: usize = 1_000;
 
 /// Whether it is a control character, a Unicode line break, or an override of the writing direction.
@@ -19,7 +19,7 @@ pub fn needs_escape(character: char) -> bool {
     character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Text on one line, with escapes such as `\n` and `\x1b`.
+/// Escapes text so that it prints on one line, with escapes such as `\n` and `\x1b`.
 pub fn line(text: &str) -> String {
     escape(text, &[], byte_escapes)
 }
@@ -29,17 +29,18 @@ pub fn lines(text: &str) -> String {
     escape(&text.replace("\r\n", "\n"), &['\n', '\t'], byte_escapes)
 }
 
-/// Escapes JSON text without changing its meaning. Serializers escape only the characters below U+0020.
+/// Escapes the unsafe characters in JSON text, without changing its meaning. This is needed because serializers escape only the
+/// characters below U+0020.
 pub fn json(text: &str) -> String {
     escape(text, &['\n'], |character| format!("\\u{:04x}", u32::from(character)))
 }
 
-/// An error or a log message: one line, without passwords.
+/// Prepares an error or a log message for printing: escapes it to one line, and hides its passwords.
 pub fn message(text: &str) -> String {
     line(&without_passwords(text))
 }
 
-/// An error or a log record in JSON, without passwords in its strings.
+/// Prepares an error or a log record in JSON for printing, and hides the passwords in its strings.
 pub fn json_message(text: &str) -> String {
     let mut is_escaped = false;
     let parts = text.split(|character| {
@@ -50,7 +51,7 @@ pub fn json_message(text: &str) -> String {
     json(&parts.map(without_passwords).collect::<Vec<_>>().join("\""))
 }
 
-/// The start of a server's response, which may be a whole error page.
+/// Returns the start of a server's response, for quoting in an error message. The full response may be an entire error page.
 pub fn excerpt(response: &[u8]) -> String {
     let text = without_passwords(String::from_utf8_lossy(response).trim());
     match text.char_indices().nth(EXCERPT_MAX_CHARS) {

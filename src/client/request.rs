@@ -30,18 +30,19 @@ use crate::retry::Attempt;
 use crate::tls::{CONNECT_TIMEOUT_MS, Connector, refuses_certificate};
 use crate::token::HttpToken;
 
-/// Time after which a program's call fails while no address accepts connections. A node restarts faster.
+/// For programs that use this library: the time after which a call fails if no address accepts connections. It is longer than a
+/// node takes to restart.
 pub(super) const ABSENT_TIMEOUT_MS: u64 = 5_000;
 
-/// Time after which an interactive call fails while no address accepts connections. A node starts faster.
+/// For interactive use: the time after which a call fails if no address accepts connections. It is longer than a node takes to start.
 const ABSENT_SHORT_TIMEOUT_MS: u64 = 750;
 
-/// Time after which an interactive call fails while the nodes report that there is no quorum. A node waits longer than
-/// this for a quorum, so one answer from each node is enough.
+/// For interactive use: the time after which a call fails if the nodes report that there is no quorum. A node waits longer than
+/// this before it reports that, so the call fails after one answer from each node.
 const QUORUM_SHORT_TIMEOUT_MS: u64 = 4_000;
 
-/// The most attempts of one read in flight at a client's only address. More would multiply the load on a node that is
-/// merely slow.
+/// Maximum number of concurrent attempts at one read if the client has only one address. More would multiply the load on a node
+/// that is merely slow.
 const READ_ATTEMPTS_COUNT: usize = 2;
 
 /// Largest reply. A full page in base64 is under 6 MiB, and its records take as much again.
@@ -76,15 +77,15 @@ pub(super) struct Call {
     pub(super) path: Path,
     pub(super) body: Bytes,
     pub(super) repeat: Repeat,
-    /// While a [`Repeat::Concurrently`] request has no answer, its addresses are asked again, up to this number of
-    /// attempts.
+    /// While a [`Repeat::Concurrently`] request has no answer, the client asks the same addresses again, until it has made this
+    /// many attempts.
     pub(super) attempts_count: usize,
-    /// The effect that an error reports if the outcome is unknown.
+    /// What the request may have done. The error reports this if the request's outcome is unknown.
     pub(super) effect: Effect,
     /// Whether a node of any cluster may serve the request, and not only one of the pinned cluster.
     pub(super) of_any_cluster: bool,
-    /// Whether the client first probes for a ready member, because an attempt at a failed member would be slow or could
-    /// not be retried.
+    /// Whether the client looks for a ready member before it sends the request. It is set if an attempt at a failed member would
+    /// take long, or could not be retried.
     pub(super) probes_first: bool,
     /// Whether a member without a leader must refuse it.
     pub(super) needs_leader: bool,
@@ -94,9 +95,9 @@ pub(super) struct Call {
     pub(super) error_trailer: Option<&'static str>,
     /// An error status whose body is parsed as a normal reply, such as 503 from `/health`.
     pub(super) also_answer: Option<StatusCode>,
-    /// Set for a route of etcd's gateway, whose errors are then translated.
+    /// Set if the request goes to a route of etcd's JSON gateway. The client then translates the gateway's errors.
     pub(super) gateway: Option<Subject>,
-    /// The token of a login, which replaces the client's own.
+    /// The token that logging in has returned. It is sent instead of the client's configured bearer token.
     pub(super) user_token: Option<HttpToken>,
     pub(super) attempt_timeout: Duration,
     pub(super) deadline: Deadline,
@@ -138,15 +139,15 @@ impl Call {
 /// How long a call keeps retrying after failures that a retry is unlikely to resolve.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RetryBudget {
-    /// The limit while no address accepts connections.
+    /// How long to keep retrying while no address accepts connections.
     pub(super) absent: Duration,
-    /// The limit while no answering node finds a quorum. A node waits [`limits::REQUEST_TIMEOUT_MS`] for one before it
-    /// answers.
+    /// How long to keep retrying while no answering node finds a quorum. A node waits [`limits::REQUEST_TIMEOUT_MS`] for a
+    /// quorum before it answers.
     pub(super) without_quorum: Duration,
 }
 
 impl RetryBudget {
-    /// For programs, which should outlast a node's restart, or an election in a cluster that spans sites.
+    /// The retry budget for programs. Their calls should survive a node's restart, or an election in a cluster that spans sites.
     pub(super) const FOR_PROGRAMS: Self =
         Self { absent: Duration::from_millis(ABSENT_TIMEOUT_MS), without_quorum: Duration::MAX };
 
@@ -293,7 +294,8 @@ async fn read_body(
 ) -> Result<Attempt, Attempt> {
     let status = response.status();
     if let Some(mismatch) = mismatch.filter(|_| status.is_success()) {
-        // The body is not needed: the status already shows that the other cluster ran the request.
+        // A node of the wrong cluster has answered with success. That status already shows that it ran the request, so the body
+        // is not needed.
         return Ok(Attempt::OtherCluster { mismatch, status, body: Bytes::new() });
     }
     let body = Limited::new(

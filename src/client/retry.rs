@@ -1,7 +1,7 @@
 //! The outcome of one attempt, and what to do next.
 //!
-//! For a write, the question is whether it may have taken effect. It has not if no node received it, or if the node
-//! that answered says so. In every other case it may have.
+//! For a write, the main question is whether it may have taken effect. A write has certainly not taken effect if no node
+//! received it, or if the node that answered says so. In every other case, it may have.
 
 use aspen_model::json::{ErrorBody, ErrorForm, OTHER_CLUSTER};
 use bytes::Bytes;
@@ -15,7 +15,7 @@ use crate::codes::{NO_QUORUM, REMOVED, UNCERTAIN, is_retryable};
 use crate::error::ClusterMismatch;
 use crate::unix_socket::is_denial;
 
-/// Transient codes that a retry at the same node will not resolve. Only another node may succeed.
+/// Error codes that allow a retry, but at another node: the same node would keep returning them.
 const LASTING: [&str; 5] = ["not_initialized", "disk_stalled", "member_refused", REMOVED, OTHER_CLUSTER];
 
 /// The outcome of one attempt.
@@ -80,7 +80,7 @@ pub(super) struct Again {
 }
 
 impl Again {
-    /// Allows a retry after a refusal, because another member may accept the request.
+    /// Turns a node's refusal into a failure that may be retried, because another member may accept the request.
     pub(super) fn after(error: ClientError) -> Self {
         Self { reason: error.to_string(), error: Some(error), leader: None, unsure: false }
     }
@@ -97,7 +97,7 @@ impl Again {
         }
     }
 
-    /// Whether a node answered that is still a member of the client's cluster, and so may serve later.
+    /// Whether the failure came from a node that is still a member of the client's cluster, and so may serve the request later.
     pub(super) fn is_from_member(&self) -> bool {
         matches!(&self.error, Some(ClientError::Refused { error, .. })
             if is_retryable(&error.code) && !["not_initialized", REMOVED].contains(&error.code.as_str()))
@@ -149,7 +149,7 @@ pub(super) fn judge<R: DeserializeOwned>(
     }
 }
 
-/// Judges an attempt to open a stream.
+/// Decides what follows an attempt to open a streamed response.
 pub(super) fn judge_stream(
     _: Option<StatusCode>,
     address: &Address,
@@ -165,7 +165,8 @@ pub(super) fn judge_stream(
     }
 }
 
-/// Judges an answer of `/readyz`. It accepts any node that belongs to a cluster, whether or not that node is ready.
+/// Decides what follows an attempt at `/readyz`. The attempt counts as a success if the node belongs to a cluster, even if it is
+/// not ready.
 pub(super) fn judge_membership(
     _: Option<StatusCode>,
     address: &Address,
@@ -185,8 +186,9 @@ pub(super) fn judge_membership(
     })
 }
 
-/// Judges a response from another cluster, which is always a failure. The response matters only for whether that
-/// cluster ran the request, which can happen if it was sent before the client knew its own cluster's ID.
+/// Decides what follows a response from a cluster other than the client's. The attempt always counts as failed. The response is
+/// read only to learn whether that cluster ran the request, which can happen if the client sent it before knowing its own
+/// cluster's ID.
 fn judge_other_cluster<R>(
     address: &Address,
     mismatch: ClusterMismatch,

@@ -51,7 +51,7 @@ impl SessionPool {
         SessionSlot { session: Session { last_sequence, ..session }, _permit: permit }
     }
 
-    /// Returns a session to the pool. The caller must know whether the slot's write took effect.
+    /// Returns the slot's session to the pool, for another write. Call it only if the outcome of the slot's write is known.
     pub(super) fn settle(&self, slot: SessionSlot<'_>) {
         let mut idle = self.lock();
         assert!(idle.len() < SESSION_SLOTS_MAX_COUNT, "there are no more sessions than slots");

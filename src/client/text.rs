@@ -26,7 +26,7 @@ pub enum EncodingError {
     /// They are in a legacy encoding, or binary.
     #[error("line {line} is not valid UTF-8, and may be Latin-1; save it as UTF-8")]
     NotUtf8 {
-        /// The first such line, from 1.
+        /// The number of the first line that is not valid UTF-8, counted from 1.
         line: usize,
     },
     /// They begin as UTF-16, and are truncated or continue in another encoding.
@@ -110,8 +110,10 @@ pub fn content_lines(text: &str) -> impl Iterator<Item = &str> + Clone {
     lines(text).filter(|line| !line.starts_with('#'))
 }
 
-/// The lines of a file of secrets that may have any character, such as tokens. Lines that begin with `#` are comments,
-/// unless all lines do and look generated: a generated secret can begin with `#`.
+/// Returns the secrets in a file with one secret on each line, such as a file of tokens. A secret may contain any character.
+///
+/// Lines that begin with `#` are normally skipped as comments. But a generated secret can begin with `#`, so if every line
+/// begins with `#` and looks like a generated secret, all lines are returned.
 pub fn secret_lines(text: &str) -> Vec<&str> {
     if lines(text).all(|line| line.starts_with('#') && looks_generated(line)) {
         return lines(text).collect();
@@ -119,8 +121,8 @@ pub fn secret_lines(text: &str) -> Vec<&str> {
     content_lines(text).collect()
 }
 
-/// Whether a line looks like a generated secret: it has no space, and one of its parts between `-`, `_` and `.` has at
-/// least 10 bytes and a digit.
+/// Whether a line looks like a generated secret. It must have no space. When it is split at `-`, `_` and `.`, some part must be
+/// at least 10 bytes long and contain a digit.
 fn looks_generated(line: &str) -> bool {
     let is_no_word = |part: &str| part.len() >= 10 && part.contains(|c: char| c.is_ascii_digit());
     !line.contains(is_blank) && line.split(['-', '_', '.']).any(is_no_word)
@@ -135,8 +137,8 @@ fn unquoted(text: &str) -> Option<&str> {
     QUOTES.iter().find_map(|&(open, close)| text.strip_prefix(open)?.strip_suffix(close))
 }
 
-/// Restores a key or a ticket in hex or base32 to its printed form: lower case, without comments, line breaks, spaces
-/// or quotes.
+/// Normalizes a key or a ticket in hex or base32 to the form in which Aspen printed it. Converts it to lower case, and removes
+/// comments, line breaks, spaces and quotes.
 pub fn encoded_word(text: &str) -> String {
     let word: String = content_lines(text).flat_map(str::chars).filter(|c| !is_blank(*c)).collect();
     unquoted(&word).unwrap_or(&word).to_ascii_lowercase()
@@ -171,7 +173,7 @@ pub fn from_json<T: DeserializeOwned>(bytes: &[u8]) -> serde_json::Result<T> {
     serde_json::from_slice(&json).map_err(|error| explain_json(&json, error))
 }
 
-/// Adds the cause to a syntax error in `json`, if that is its encoding or a [`lookalike`].
+/// Adds an explanation to a syntax error in `json`, if the error was caused by the text's encoding or by a [`lookalike`] character.
 pub fn explain_json(json: &[u8], error: serde_json::Error) -> serde_json::Error {
     if !error.is_syntax() {
         return error;
@@ -185,7 +187,7 @@ pub fn explain_json(json: &[u8], error: serde_json::Error) -> serde_json::Error 
             .map(|found| format!("found {found}")),
     };
     match cause {
-        // The new error takes its line and column from the end of the message.
+        // `custom` parses the line and column from the end of the message, so the parser's error must come last.
         Some(cause) => serde_json::Error::custom(format!("{cause}. The parser reports: {error}")),
         None => error,
     }

@@ -68,7 +68,7 @@ impl TlsFileError {
         Self { path: path.to_owned(), reason: reason.to_string() }
     }
 
-    /// The error of a key that TLS refuses together with its certificate.
+    /// The error for a certificate and a private key that rustls refuses as a pair.
     pub fn of_pair(certificate: &Path, key: &Path, error: &rustls::Error) -> Self {
         if matches!(error, rustls::Error::InvalidCertificate(_)) {
             return Self::new(certificate, format!("it is not a valid X.509 certificate ({error})"));
@@ -87,18 +87,19 @@ impl TlsFileError {
         Self::new(path, format!("its certificate number {} is truncated or malformed", before + 1))
     }
 
-    /// The parser's own message is left out, because it may quote a line of a secret.
+    /// The error for a file that lacks the `expected` item in PEM format. It omits the PEM parser's message, which may quote a
+    /// line of a secret.
     fn of_pem(path: &Path, expected: &str) -> Self {
         Self::new(path, format!("it contains no {expected} in PEM format"))
     }
 }
 
-/// Reads a PEM file. The parser silently skips a section whose first line is indented or has a byte order mark, so each
-/// line is trimmed. Text between the sections may be in any encoding.
+/// Reads a PEM file, and trims each line. Without that, the PEM parser would silently skip a section whose first line is
+/// indented or has a byte order mark. Text between the sections may be in any encoding.
 fn read_pem(path: &Path) -> Result<Vec<u8>, TlsFileError> {
     let bytes = text::read_bytes(path, PEM_FILE_MAX_BYTES).map_err(|error| TlsFileError::new(path, error))?;
     let bytes = text::to_utf8(&bytes).map_err(|error| TlsFileError::new(path, error))?;
-    // `cat` joins two lines if a file has no final line break.
+    // Split an `END` line from a `BEGIN` line that directly follows it. `cat` joins them like that if a file has no final line break.
     let saved = String::from_utf8_lossy(&bytes)
         .replace('\u{feff}', "")
         .replace("----------BEGIN ", "-----\n-----BEGIN ");
@@ -137,11 +138,11 @@ pub fn identity(
     possession::pair(chain, key, &provider())
 }
 
-/// Reads CA certificates. Unlike [`CaFile`], the result lets each of them sign others, whatever its dates and
-/// constraints.
+/// Reads CA certificates into a trust store. Unlike [`CaFile`], the store trusts each certificate as an issuer, regardless of
+/// its dates and constraints.
 ///
 /// # Errors
-/// If the file cannot be read, or one of them is malformed.
+/// If the file cannot be read, or a certificate in it is malformed.
 pub fn read_authorities(path: &Path) -> Result<RootCertStore, TlsFileError> {
     let mut authorities = RootCertStore::empty();
     for certificate in read_certificates(path)? {
@@ -150,8 +151,8 @@ pub fn read_authorities(path: &Path) -> Result<RootCertStore, TlsFileError> {
     Ok(authorities)
 }
 
-/// Whether a node refused the client's certificate. With TLS 1.3 the client learns of that only after it has sent its
-/// request, which the node has not read.
+/// Whether the error shows that a node refused the client's certificate. With TLS 1.3, the client learns this only after it has
+/// sent its request, but the node has not read that request.
 pub(crate) fn refuses_certificate(error: &(dyn Error + 'static)) -> bool {
     use AlertDescription::{
         BadCertificate, CertificateExpired, CertificateRequired, CertificateUnknown, DecryptError, UnknownCA,
@@ -207,7 +208,8 @@ impl Connector {
         }))
     }
 
-    /// Trusts only the node that has the first certificate in the file `pinned`, whatever its names, dates and CA.
+    /// Creates a connector that trusts only one certificate: the first in the file `pinned`. That certificate's names, dates and
+    /// CA are not checked.
     ///
     /// # Errors
     /// If a file cannot be used.
@@ -234,8 +236,8 @@ impl Connector {
             }
         };
         config.alpn_protocols = protocols;
-        // A resumed session skips the certificate check and can be resumed again, so it would outlive the certificate's
-        // expiry.
+        // Disable TLS session resumption. A resumed session skips the certificate check and can itself be resumed, so a
+        // certificate could stay accepted after it has expired.
         config.resumption = Resumption::disabled();
         let mut tcp = HttpConnector::new();
         tcp.enforce_http(false);

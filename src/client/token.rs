@@ -69,8 +69,8 @@ impl HttpToken {
         }
     }
 
-    /// Reads a token from the first line of a file that is not a comment. A node's file has a second token while its
-    /// token is replaced.
+    /// Reads a token from the file's first line that is not a comment. Later lines are ignored: while a node's token is being
+    /// rotated, its file holds a second token.
     ///
     /// # Errors
     /// The errors of reading the file, and of [`HttpToken::new`].
@@ -80,14 +80,15 @@ impl HttpToken {
         let first = text::lines(&saved).next().unwrap_or_default();
         match text::content_lines(&saved).next().map(Self::new) {
             Some(Ok(token)) => Ok(token),
-            // A token may begin with `#`, and be followed by notes.
+            // The first line that is not a comment is no valid token. It may be a note below a token that begins with `#`, so
+            // try the file's first line.
             Some(Err(error)) => Self::new(first).map_err(|_| error),
             None if first.is_empty() => Self::new(first),
             None => Self::new(first).map_err(|_| unreadable(io::Error::other("it has only comments"))),
         }
     }
 
-    /// Whether the token is in quotes. They are part of it, which is rarely intended.
+    /// Whether the token is enclosed in quotes. The quotes count as part of the token, which the operator rarely intends.
     pub fn is_quoted(&self) -> bool {
         text::is_quoted(&self.0)
     }

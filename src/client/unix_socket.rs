@@ -7,8 +7,8 @@ use std::time::Duration;
 use tokio::fs;
 use tokio::net::UnixStream;
 
-/// The start of the reason for a denied connection. Callers search for this text, because the released error type has
-/// no field for it.
+/// The text that begins the error message if permission to use the socket is denied. Callers search for this text, because the
+/// public error type has no field for that case.
 const DENIED: &str = "this user may not use the socket";
 
 /// Pause before a denied connection is tried once more. A starting node sets the socket's group and mode just after
@@ -33,12 +33,14 @@ pub(super) async fn connect(path: &str) -> io::Result<UnixStream> {
     }
 }
 
-/// Whether the reason of a failed connection is a denial, which no further attempt changes.
+/// Whether `reason`, the message of a failed connection, says that permission to use the socket was denied. A retry would not
+/// help then.
 pub(super) fn is_denial(reason: &str) -> bool {
     denial(reason).is_some()
 }
 
-/// Returns the part of a reason that describes a denial, without the HTTP library's text before it.
+/// If the error message `reason` says that permission to use the socket was denied, returns that part of it, without the HTTP
+/// library's text before it.
 pub(super) fn denial(reason: &str) -> Option<&str> {
     reason.find(DENIED).map(|start| &reason[start..])
 }

@@ -1,4 +1,4 @@
-//! What causes the cluster's load, and what takes its space.
+//! Requests that show which clients and keys cause the cluster's load, and which keys take its space.
 
 use aspen_model::json::{DuForm, DuReplyForm, TopForm, TopReplyForm};
 

@@ -16,7 +16,7 @@ use crate::gateway::Subject;
 use crate::request::{Call, Deadline, Repeat};
 use crate::token::HttpToken;
 
-/// The fields of all replies. The gateway omits those that are empty.
+/// The fields of all replies about users and roles, in one type. etcd's JSON gateway omits fields that are empty.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Listed {
@@ -96,7 +96,7 @@ impl KvClient {
         Ok(self.read_auth("user/get", about(user, ""), json!({ "name": user })).await?.roles)
     }
 
-    /// Adds a user. Without a password, only a certificate identifies it.
+    /// Adds a user. A user without a password can authenticate only with a client certificate.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -108,7 +108,7 @@ impl KvClient {
         self.change_auth("user/add", about(user, ""), request).await
     }
 
-    /// Sets a user's password, which ends its logins.
+    /// Sets a user's password, which invalidates that user's current logins.
     ///
     /// # Errors
     /// See [`ClientError`].

@@ -21,7 +21,7 @@ use super::{Address, ClientError, KvClient};
 /// Time without data after which the watch moves to another member. A member sends something at least every 5 s.
 const UNRESPONSIVE_AFTER_MS: u64 = 10_000;
 
-/// Time to resume a watch, after which the cluster counts as lost. An election takes less.
+/// Time after which the cluster is reported as lost if no member has resumed an interrupted watch. An election takes less time.
 const RESUME_MAX_MS: u64 = 4_000;
 
 /// The field prefixes in the lines of a server-sent event.
@@ -41,15 +41,15 @@ pub struct Changes {
 /// A watch.
 pub struct Watch {
     client: KvClient,
-    /// The path of its request, without the first revision.
+    /// The path and query of the watch request, without the start revision.
     path: String,
     /// The revision up to which all changes were returned. A watch without a start revision has none until its first
     /// message.
     seen: Option<Revision>,
     has_begun: bool,
     body: Option<(Address, Incoming)>,
-    /// When the member last sent data. It is kept here so that the timeout also expires if the caller often cancels
-    /// [`Self::next`].
+    /// When the member last sent data. This is stored in the watch, so that the timeout for an unresponsive member does not
+    /// restart each time the caller cancels [`Self::next`].
     received_at: Instant,
     input: BytesMut,
     ready: VecDeque<Message>,
@@ -129,7 +129,7 @@ impl Watch {
         self.next_reporting(|| {}).await
     }
 
-    /// Like [`Self::next`], but calls `on_lost` if the watch has lost its member and no member resumes it within 4 s.
+    /// Like [`Self::next`], but calls `on_lost` if the connection to the member fails and no member resumes the watch within 4 s.
     ///
     /// # Errors
     /// Those of [`Self::next`].
@@ -190,7 +190,7 @@ impl Watch {
             self.received_at = Instant::now();
             match frame {
                 Ok(Some(Ok(frame))) => {
-                    // An event can have thousands of frames, so the earlier ones are not searched again.
+                    // Search only the new bytes for the end of the event, because one event can span thousands of frames.
                     let mut searched = self.input.len().saturating_sub(1);
                     self.input.extend_from_slice(&frame.into_data().unwrap_or_default());
                     while let Some(end) = self.input[searched..].windows(2).position(|end| end == b"\n\n") {
@@ -210,7 +210,8 @@ impl Watch {
             path += &format!("&from={}", seen.next());
         }
         let call = self.client.call(Method::GET, path, Bytes::new(), Repeat::Concurrently);
-        // A client's only member may send the history that it has, even without a leader.
+        // If the client has only one address, a new watch does not require a leader. That member can still send the history that
+        // it has.
         let needs_leader = self.has_begun || self.client.inner.http.has_several_addresses();
         self.client.inner.http.open(&Call { needs_leader, ..call }).await
     }

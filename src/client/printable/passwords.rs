@@ -1,18 +1,20 @@
 //! Hides the password in `scheme://user:password@host` and in `user:password@host:port`.
 //!
-//! No URL parser is used, because the addresses that errors quote are those that a parser has refused.
+//! This module uses no URL parser, because error messages quote the very addresses that a parser has refused.
 //!
-//! Within a message, a password with spaces or commas cannot be distinguished from other text. Code that reports on a
-//! value therefore also passes that value, to [`without_passwords_of`].
+//! Within a message, a password with spaces or commas cannot be distinguished from the surrounding text. So code that prints a
+//! message about an input value passes both the message and the value to [`without_passwords_of`].
 
 use std::ops::Range;
 
-/// Colons of one address that are examined, which keeps the search linear. A list of 16 IPv6 addresses has 128.
+/// Maximum number of colons in one address that are examined as the start of a password. The limit keeps the search linear. A
+/// list of 16 IPv6 addresses has 128 colons.
 const COLONS_MAX_COUNT: usize = 256;
 
 const SCHEMES: [&str; 4] = ["http", "https", "s3", "unix"];
 
-/// A message with `***` for the passwords of its addresses. A key such as `user:ann@example.com` stays.
+/// Replaces the password of each address in `message` with `***`. Text such as `user:ann@example.com` is left unchanged, because
+/// it may be a key of the store.
 pub fn without_passwords(message: &str) -> String {
     let words = message.split_inclusive(char::is_whitespace).flat_map(urls);
     words.map(|word| hide(word, password_in_word(word).or_else(|| truncated_password(word)))).collect()
@@ -23,7 +25,8 @@ pub fn address_without_password(address: &str) -> String {
     urls(address).map(|url| hide(url, password(url))).collect()
 }
 
-/// Hides the passwords of the value `given` in a message, even if the message quotes the value escaped or only in part.
+/// Hides in `message` the passwords that occur in `given`, an address or a list of addresses. This works even if the message
+/// quotes `given` escaped or only in part.
 pub fn without_passwords_of(message: &str, given: &str) -> String {
     let mut message = message.to_owned();
     for url in urls(given) {
@@ -36,8 +39,8 @@ pub fn without_passwords_of(message: &str, given: &str) -> String {
     message
 }
 
-/// Like [`without_passwords_of`], for each address among this process's arguments. A key such as `user:ann@example.com`
-/// stays.
+/// Applies [`without_passwords_of`] to `message` for each address among this process's command-line arguments. An argument such
+/// as `user:ann@example.com` is not hidden, because it may be a key of the store.
 pub fn without_passwords_of_arguments(message: &str) -> String {
     let arguments = std::env::args_os().skip(1).map(|argument| argument.to_string_lossy().into_owned());
     let is_address = |argument: &String| argument.contains("://") || password_in_word(argument).is_some();
@@ -46,8 +49,12 @@ pub fn without_passwords_of_arguments(message: &str) -> String {
         .fold(message.to_owned(), |message, given| without_passwords_of(&message, &given))
 }
 
-/// Hides each prefix of the password that follows `user`, each suffix that precedes an `@`, and each of its
-/// comma-separated parts that appears in quotes. `forms` has the password in its plain and escaped spellings.
+/// Hides the fragments of one password in `message`. `forms` holds the password's plain and escaped spellings. These fragments
+/// are hidden:
+///
+/// - the start of the password, where it comes right after `user`;
+/// - the end of the password, where it comes right before an `@`;
+/// - any comma-separated part of the password that appears in quotes.
 fn hide_parts(message: &str, user: &str, forms: &[&str]) -> String {
     let mut is_hidden = vec![false; message.len()];
     for form in forms {
@@ -78,7 +85,7 @@ fn hide_parts(message: &str, user: &str, forms: &[&str]) -> String {
     shown
 }
 
-/// Splits a list at each comma that a URL follows. Any other comma may belong to a password.
+/// Splits a list of addresses at each comma that is followed by a URL. Any other comma may belong to a password.
 fn urls(list: &str) -> impl Iterator<Item = &str> {
     let begins_url = move |&at: &usize| {
         let next = list[at..].trim_start_matches([' ', '"']);
@@ -92,7 +99,8 @@ fn hide(text: &str, password: Option<Range<usize>>) -> String {
     password.map_or_else(|| text.to_owned(), |at| format!("{}***{}", &text[..at.start], &text[at.end..]))
 }
 
-/// The password of a word that has a port after its `@`, or that is a URL whose `@` is not in its path.
+/// Finds the password in one word of a message, if the word looks like an address. It does if a port follows its `@`, or if it
+/// is a URL whose `@` is not in the path.
 fn password_in_word(word: &str) -> Option<Range<usize>> {
     let found = password(word)?;
     let has_port = word[found.end..].split(':').skip(1).any(|rest| after_port(rest).is_some());
@@ -138,7 +146,7 @@ fn truncated_password(word: &str) -> Option<Range<usize>> {
     (!is_other && !is_port).then_some(end - rest.len()..end)
 }
 
-/// What follows the number that `text` begins with.
+/// If `text` begins with a number that could be a port, returns the text after that number.
 fn after_port(text: &str) -> Option<&str> {
     let rest = text.trim_start_matches(|character: char| character.is_ascii_digit());
     (rest.len() < text.len() && !rest.starts_with(char::is_alphabetic)).then_some(rest)

@@ -25,7 +25,7 @@ impl Http {
         Box::pin(self.as_user(login, call, |call| async move { self.send(&call, judge_stream).await })).await
     }
 
-    /// Whether a new login may resolve an error.
+    /// Whether the client should log in again after this error: it has a user's credentials, and its token may have expired.
     pub(crate) fn logs_in_after(&self, error: &ClientError) -> bool {
         self.login.is_some() && may_have_expired(error)
     }
@@ -54,8 +54,8 @@ impl Http {
             Ok(user_token) => send(Call { user_token, ..call.clone() }).await,
             Err(error) => Err(error),
         };
-        // An attempt before the refused one may have taken effect. Only a request that is safe to repeat can have had
-        // such an attempt.
+        // An attempt that was made before the token was refused may have taken effect, so the error must report an unknown
+        // outcome. This can happen only to a request that is safe to repeat.
         result.map_err(|error| if earlier.is_some() { error.with_outcome(earlier) } else { error })
     }
 
@@ -75,8 +75,8 @@ impl Http {
     ) -> Result<Option<HttpToken>, ClientError> {
         let call =
             Call::new(Method::POST, "/v3/auth/authenticate", login.request(), Repeat::Freely, deadline);
-        // Logins queue at a node, and a retry would start at the back. So each address gets its share of the time as
-        // one long attempt.
+        // A node handles logins in a queue, and a retry would start again at the back. So the call's time is divided among the
+        // addresses, and each address gets one long attempt.
         let addresses = u32::try_from(self.addresses().len().max(1)).unwrap_or(u32::MAX);
         let attempt_timeout = call.attempt_timeout.max((deadline.at - deadline.began) / addresses);
         let call = Call { attempt_timeout, probes_first: true, gateway: Some(Subject::default()), ..call };

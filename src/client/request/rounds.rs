@@ -1,11 +1,13 @@
-//! Sends a request to one member after the other until it is answered: failover, the leader's hint, and pauses.
+//! Sends a request to one member after the other until it is answered. If a member names the leader, the leader is asked next.
+//! One pass over all addresses is called a round.
 //!
-//! A request that may have reached a node is sent again only if its [`Repeat`] allows that. From then on, a failure of
-//! a write is reported as an unknown outcome.
+//! A request that may have reached a node is sent again only if its [`Repeat`] allows that. Once a write may have reached a
+//! node, any failure of it is reported as an unknown outcome.
 //!
 //! # Invariants
 //! - A call ends at its deadline, or earlier if a retry is unlikely to help ([`RetryBudget`]).
-//! - Each round asks each address, and each leader that was named in it. Between rounds the call pauses, longer each time.
+//! - Each round asks each address, and each leader that a member names during the round. Between rounds the call pauses, longer
+//!   each time.
 //! - Only a [`Repeat::Concurrently`] request has several attempts in flight.
 //! - A further attempt uses a new connection, unless the member was only busy.
 
@@ -27,7 +29,7 @@ use crate::codes::REMOVED;
 use crate::retry::{Again, Attempt, RetryDecision, RetryOutlook, judge_membership, judge_stream};
 use crate::{Address, ClientError, Effect};
 
-/// Pause after the first round over all addresses. It doubles with each round, up to the longest.
+/// Pause after the first round over all addresses. It doubles with each round, up to `BACKOFF_MAX_MS`.
 const BACKOFF_MIN_MS: u64 = 20;
 
 /// Longest pause between two rounds.
@@ -51,15 +53,15 @@ struct Progress {
     tried: Vec<Address>,
     /// Whether any attempt reached a node, or a proxy in front of one.
     has_reached_node: bool,
-    /// The best outlook for a retry among the attempts of the latest round.
+    /// How likely a retry is to succeed, judged by the most promising attempt of the latest round.
     outlook: RetryOutlook,
     unsure: bool,
     was_token_refused: bool,
     last_refusal: Option<ClientError>,
     /// Whether a member of the client's cluster has said that it cannot serve now.
     has_member_answered: bool,
-    /// The last refusal by a node of another cluster. A refusal by a recovered cluster is never replaced, because it
-    /// explains the outage.
+    /// The last refusal by a node of another cluster. If that cluster is related to the client's by a disaster recovery, the
+    /// refusal explains the outage, so later refusals do not replace it.
     last_mismatch: Option<ClientError>,
     last_reason: String,
     /// The failure at the last address where nothing answered.
@@ -73,11 +75,12 @@ impl Progress {
         self.unsure |= again.unsure;
         self.has_member_answered |= again.is_from_member();
         self.last_reason = again.reason;
-        // A node's error is more useful than a later failure to get an answer, so they are kept apart.
+        // Store errors from nodes separately from failures to get any answer. A node's error is more useful, so a later timeout
+        // must not overwrite it.
         match again.error {
             Some(ClientError::OtherCluster { .. }) if self.has_met_recovery() => {}
             Some(error @ ClientError::OtherCluster { .. }) => self.last_mismatch = Some(error),
-            // A removed or wiped member knows nothing of the cluster any more.
+            // Keep the earlier refusal if this one may come from a removed or wiped member, which no longer knows the cluster's state.
             Some(error)
                 if (error.code() == REMOVED || !error.is_unavailable()) && self.last_refusal.is_some() => {}
             Some(error) => self.last_refusal = Some(error),
@@ -90,7 +93,7 @@ impl Progress {
         self.last_mismatch.as_ref().is_some_and(ClientError::is_after_recovery)
     }
 
-    /// The pause before the next round, at most as long as `pause`. None if there is to be no further round.
+    /// Returns the pause before the next round, which is at most `pause`. Returns `None` if the call should give up instead.
     fn pause(&self, call: &Call, retry_budget: &RetryBudget, pause: Duration) -> Option<Duration> {
         let retry_budget = match self.outlook {
             RetryOutlook::None => Duration::ZERO,
@@ -99,7 +102,7 @@ impl Progress {
             RetryOutlook::Fair => Duration::MAX,
         };
         let left = retry_budget.checked_sub(call.deadline.waited()).filter(|left| !left.is_zero())?;
-        // The last round starts when the retry budget runs out.
+        // Shorten the pause, so that one last round starts just as the retry budget runs out.
         let pause = pause.min(left);
         (Instant::now() + pause < call.deadline.at).then_some(pause)
     }
@@ -110,8 +113,8 @@ impl Progress {
 
     fn error(&mut self, call: &Call) -> ClientError {
         if self.has_met_recovery() && !self.has_member_answered {
-            // The refusal would hide the recovery. It came from a wiped machine, a member that the recovery stopped, or
-            // a proxy.
+            // The cluster has been through a disaster recovery, and the error should say so. Drop the other refusal, which would
+            // be reported instead. It came from a wiped machine, a member that the recovery stopped, or a proxy.
             self.last_refusal = None;
         }
         // A wiped member refuses clients that it no longer knows. Such a refusal is not reported if another member was
@@ -161,8 +164,8 @@ impl Http {
     async fn prefer_ready_member(&self, probe: Call) {
         let progress = &mut Progress::default();
         let Some(Ok(member)) = self.round(&probe, judge_membership, progress).await else { return };
-        // With `verbose`, the probe makes a linearizable read. A member that has just been cut off still passes the
-        // plain probe.
+        // With `verbose`, the member makes a linearizable read before it answers. Plain `/readyz` would still succeed on a
+        // member that has just been cut off from the others.
         let probe = Call { path: "/readyz?verbose".into(), is_stream: true, ..probe };
         while self.round(&probe, judge_stream, progress).await.is_none() {
             if probe.deadline.has_passed() {
@@ -179,8 +182,8 @@ impl Http {
         self.addresses().len() > 1
     }
 
-    /// Makes the next request begin at another member, if there is one. A load balancer may offer that member at the
-    /// same address.
+    /// Makes the next request begin at a member other than the one at `address`, if there is one. Also discards the open
+    /// connections, because a load balancer may lead a new connection to another member at the same address.
     pub(crate) fn avoid(&self, address: &Address) {
         self.targets.avoid(address);
         self.connections.replace_pool(None);
@@ -214,11 +217,13 @@ impl Http {
                 biased;
                 ended = in_flight.next() => ended?,
                 () = tokio::time::sleep(Duration::from_millis(NEXT_MEMBER_AFTER_MS)), if call.repeat == Repeat::Concurrently => {
-                    // An unresponsive member keeps this round open, and must not delay the retries at the others.
+                    // Retry the addresses that have already failed now. An unresponsive member keeps this round open, so waiting
+                    // for the next round would delay those retries.
                     queue.extend(std::mem::take(&mut worth_retrying));
-                    // A second copy of an answer that is arriving would only compete for the link.
+                    // Start no further attempt while an answer is arriving. A second copy of that answer would only compete for
+                    // bandwidth.
                     is_next_due = !has_received.swap(false, Ordering::Relaxed);
-                    // A load balancer may pass a new connection on to another member.
+                    // Ask the same addresses again, because a load balancer may pass a new connection on to another member.
                     if is_next_due && queue.is_empty() && asked.len() < call.attempts_count {
                         queue.extend(self.targets.in_order());
                     }
@@ -233,8 +238,8 @@ impl Http {
                     self.cluster.remember().await;
                     return Some(Ok(reply));
                 }
-                // A wiped member may be ready in a new cluster of its own, so only the second refusal of a token is
-                // final.
+                // Try another member after the first refusal of the token, and fail only at the second. The first may come from
+                // a member that was wiped and has bootstrapped a new cluster, in which it reports itself as ready.
                 RetryDecision::Fail { error, .. }
                     if self.login.is_none()
                         && matches!(error.code(), "not_admitted" | "unauthorized")
@@ -250,7 +255,7 @@ impl Http {
             };
             tracing::debug!(%address, path = %call.path, reason = again.reason, "the request was not served");
             match again.error.as_ref().map(ClientError::code) {
-                // New connections would only add to the load.
+                // The member is only busy, so keep the connections. New ones would add to its load.
                 Some("overloaded" | "contended") => self.targets.avoid(&address),
                 _ => self.avoid(&address),
             }
@@ -274,7 +279,8 @@ impl Http {
 
     /// Makes one attempt. Returns its address, whether it may have reached a node, and the retry decision.
     ///
-    /// A new pool replaces the current one only if its attempt is served first, so a slow link keeps its connections.
+    /// If `new_pool` is given, the attempt uses that connection pool. It replaces the client's current pool only if this attempt
+    /// is the first to succeed, so a client on a slow link keeps its connections.
     async fn ask<R>(
         &self,
         new_pool: Option<Pool>,
@@ -287,7 +293,8 @@ impl Http {
         let mut attempt =
             self.attempt(&pool, call, &address, || has_received.store(true, Ordering::Relaxed)).await;
         has_received.store(false, Ordering::Relaxed);
-        // A member that was wiped or rolled back may not know the client, so only a ready member's refusal is final.
+        // A member that was wiped or rolled back may not know the client's credentials. So after a 401 or 403, probe that
+        // member, and treat the refusal as final only if the member is ready.
         let may_be_outdated =
             matches!(attempt.status(), Some(StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN))
                 && self.has_several_addresses()
@@ -308,7 +315,8 @@ impl Http {
     }
 }
 
-/// A request that only a ready member answers with success. It leaves the call at least half of its remaining time.
+/// Builds a request for `/readyz`, which only a ready member answers with success. Its timeout is at most half of the time that
+/// `call` has left.
 fn probe_for(call: &Call) -> Call {
     let timeout = Duration::from_millis(PROBE_TIMEOUT_MS).min((call.deadline.at - Instant::now()) / 2);
     Call::new(Method::GET, "/readyz", Bytes::new(), Repeat::Concurrently, Deadline::after(timeout))

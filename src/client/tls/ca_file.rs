@@ -1,11 +1,12 @@
-//! Trusts a file of CAs as etcd does: the certificates that they have signed, and those in the file itself.
+//! Verifies certificates against a file of CAs, as etcd does. It trusts the certificates that these CAs have signed, and also
+//! those that the file itself lists.
 //!
 //! webpki verifies every chain, name and signature. A certificate that the file lists needs no chain.
 //!
 //! # Invariants
-//! * The dates, purposes, path length and critical extensions of a listed certificate are checked, even if it is the
-//!   root of a chain. For a root, webpki checks only the name, the key and the name constraints.
-//! * Only a CA signs others, whether it is listed or an intermediate.
+//! * The dates, purposes, path length and critical extensions of a listed certificate are checked, even if it is the root of a
+//! chain. For a root, webpki checks only the name, the key and the name constraints.
+//! * Only a CA certificate is accepted as an issuer, whether it is listed or an intermediate.
 
 use std::path::Path;
 
@@ -143,7 +144,7 @@ impl CaFile {
     }
 }
 
-/// Lists further certificates, and skips those that are malformed.
+/// Adds certificates to the trusted ones, and skips those that are malformed.
 impl Extend<CertificateDer<'static>> for CaFile {
     fn extend<I: IntoIterator<Item = CertificateDer<'static>>>(&mut self, certificates: I) {
         for certificate in certificates {
@@ -176,7 +177,7 @@ impl ServerCertVerifier for CaFile {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        // webpki must parse even a listed certificate, because it checks the server's name.
+        // Parse the certificate with webpki even if it is in the trusted file, because webpki must check the server's name below.
         EndEntityCert::try_from(shown)
             .and_then(|_| self.verify(shown, intermediates, now, Purpose::Server))
             .map_err(|cause| refusal::of(cause, shown, Purpose::Server))?;

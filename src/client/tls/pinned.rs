@@ -32,7 +32,7 @@ impl ServerCertVerifier for PinnedCertificate {
         _: &[u8],
         _: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        // The file is read again on a mismatch, because the certificate may be renewed while a watch or a lock runs.
+        // On a mismatch, read the file again. The node's certificate may have been renewed during a long-running watch or lock.
         if *shown == self.certificate || Self::read(&self.path).is_ok_and(|now| *shown == now.certificate) {
             return Ok(ServerCertVerified::assertion());
         }

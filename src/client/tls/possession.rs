@@ -1,7 +1,8 @@
-//! Proves, and checks the proof, that one end of a connection has the key of its certificate.
+//! Proves to the other end of a TLS connection that this end has its certificate's private key, and checks the other end's proof.
 //!
-//! rustls finds the public key with webpki's parser, which refuses X.509 version 1 and some critical extensions. For those,
-//! x509-parser finds the key, and webpki still verifies the signature. Nothing here decides whether a certificate is trusted.
+//! rustls extracts the public key with webpki's parser, which refuses X.509 version 1 and some critical extensions. For such
+//! certificates, x509-parser extracts the key, and webpki still verifies the signature. Nothing here decides whether a
+//! certificate is trusted.
 
 use std::sync::Arc;
 
@@ -28,7 +29,8 @@ pub(super) fn pair(
     Ok(Arc::new(pair.into()))
 }
 
-/// Defines the methods that rustls's verifiers of servers and of clients share, for a type with the field `algorithms`.
+/// Defines the signature methods that rustls's server and client certificate verifiers have in common. The implementing type
+/// must have the field `algorithms`.
 macro_rules! signature_methods {
     () => {
         fn verify_tls12_signature(
@@ -67,7 +69,7 @@ pub(super) fn verify_tls12_signature(
     }
     let key = public_key(certificate)?;
     let key = RawPublicKeyEntity::try_from(&key).map_err(|_| CertificateError::BadEncoding)?;
-    // In TLS 1.2 a scheme names no curve, so it has several algorithms.
+    // In TLS 1.2, a signature scheme does not name a curve, so one scheme can map to several algorithms.
     let of_scheme = algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme);
     let mut candidates = of_scheme.flat_map(|(_, candidates)| candidates.iter());
     if candidates.any(|algorithm| key.verify_signature(*algorithm, message, signed.signature()).is_ok()) {

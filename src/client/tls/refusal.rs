@@ -7,7 +7,8 @@ use webpki::Error;
 
 use super::usage::{Purpose, check_dates, parse};
 
-/// Characters of a subject that an error quotes. An unauthenticated client chooses them.
+/// Maximum number of characters that an error quotes from a certificate's subject. It is limited because an unauthenticated
+/// client chooses that text.
 const SUBJECT_MAX_CHARS: usize = 200;
 
 #[derive(Debug, thiserror::Error)]
@@ -21,7 +22,8 @@ struct Refused {
 /// Converts webpki's error to one of rustls, whose variant decides which TLS alert is sent.
 pub(super) fn of(cause: Error, certificate: &[u8], purpose: Purpose) -> rustls::Error {
     let parsed = parse(certificate).ok();
-    // If the dates of a CA are at fault, rustls's date errors would blame the valid certificate that it signed.
+    // Use rustls's date errors only if this certificate's own dates are wrong. If its CA's dates are wrong, those errors would
+    // blame the wrong certificate.
     let is_valid_at = |time| parsed.as_ref().is_some_and(|parsed| check_dates(parsed, time).is_ok());
     let error = match cause {
         Error::UnknownIssuer => CertificateError::UnknownIssuer,
@@ -37,7 +39,7 @@ pub(super) fn of(cause: Error, certificate: &[u8], purpose: Purpose) -> rustls::
             let subject = subject.unwrap_or_default().chars().take(SUBJECT_MAX_CHARS).collect();
             let refused = OtherError(Arc::new(Refused { subject, advice: advice(&cause, purpose), cause }));
             match purpose {
-                // rustls would print the other variant with `Debug`.
+                // Avoid `CertificateError::Other`, which rustls would print with `Debug`.
                 Purpose::Server => return refused.into(),
                 Purpose::Client => CertificateError::Other(refused),
             }

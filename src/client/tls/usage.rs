@@ -12,7 +12,7 @@ use x509_parser::x509::X509Version;
 /// The OID of anyExtendedKeyUsage.
 const ANY_PURPOSE: [usize; 5] = [2, 5, 29, 37, 0];
 
-/// The end of a connection that shows a certificate.
+/// Which end of a connection, client or server, presents a certificate.
 #[derive(Clone, Copy)]
 pub(super) enum Purpose {
     Server,
@@ -52,8 +52,8 @@ pub(super) fn is_ca(certificate: &[u8]) -> bool {
         && certificate.key_usage().is_ok_and(|usage| usage.is_none_or(|usage| usage.value.key_cert_sign()))
 }
 
-/// Checks a listed certificate, whether it is shown itself or has signed the chain. `intermediates_count` is the number of
-/// CAs below it.
+/// Checks a certificate from the trusted CA file, which is either the peer's own certificate or the root of the peer's chain.
+/// `intermediates_count` is the number of intermediate CAs in that chain.
 pub(super) fn check_listed(
     certificate: &[u8],
     intermediates_count: usize,
@@ -114,7 +114,8 @@ fn is_known(extension: &X509Extension<'_>) -> bool {
         | ParsedExtension::CRLDistributionPoints(_)
         | ParsedExtension::ExtendedKeyUsage(_)
         | ParsedExtension::KeyUsage(_) => true,
-        // etcd ignores the policies of a listed certificate. In any other, webpki refuses critical ones.
+        // Accept policy extensions, because etcd ignores them in a certificate from the trusted CA file. In any other
+        // certificate, webpki refuses them if they are critical.
         ParsedExtension::CertificatePolicies(_)
         | ParsedExtension::InhibitAnyPolicy(_)
         | ParsedExtension::PolicyConstraints(_)
