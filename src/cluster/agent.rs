@@ -16,7 +16,8 @@ use serde_json::Value;
 use super::hashes::Hashes;
 use aspen_transport::Dialer;
 
-/// The agent of a node: it reports on the node, operates it, and serves the leader's control calls.
+/// The component that serves control calls on a node. It reports the node's state, runs operations such as a snapshot, and
+/// serves the calls that are meant for the leader.
 pub struct Agent {
     /// The node's Raft instance.
     pub raft: RaftHandle,
@@ -32,7 +33,7 @@ pub struct Agent {
     pub dialer: Dialer,
     /// The results of comparing the members' keys by their hashes.
     pub hashes: Arc<Hashes>,
-    /// The process that the node runs in.
+    /// Access to the node's process: its settings, logs, metrics and files.
     pub host: Box<dyn Host>,
     /// When the process started.
     pub started: Instant,
@@ -57,7 +58,8 @@ pub trait Host: Send + Sync + 'static {
     /// Whether the node has been asked to stop.
     fn is_stopping(&self) -> bool;
 
-    /// The node's progress in waiting for its turn to restart, or `None` if it is not waiting for one.
+    /// How far this node has got in waiting for its turn to restart, as voters restart one at a time. Returns `None` if the node
+    /// is not waiting to restart.
     fn restart_turn(&self) -> Option<RestartTurn>;
 
     /// The current log filter.

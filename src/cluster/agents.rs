@@ -1,8 +1,8 @@
-//! Calls the agents of all members from one node, and polls them to fill that node's table of reports.
+//! Calls the agents of all members from this node. An agent reports on its node and runs operations there. This module also
+//! polls the agents, to keep this node's table of the members' reports up to date.
 //!
 //! # Invariants
-//! A call ends within the timeout for its kind of request. Calls to different nodes never wait for each
-//! other.
+//! A call ends within the timeout for its kind of request. Calls to different nodes never wait for each other.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -32,11 +32,11 @@ use super::legacy::REQUEST_MAX_BYTES;
 use super::messages::AgentAnswer;
 use super::reachability::Lost;
 
-/// Pause between two checks for members that are new or have not answered. A node that has just started uses
-/// its own clock, and not the cluster's time, for this long.
+/// Pause between two checks for members that are new or have not answered a poll. For this long after its start, a node uses its
+/// own clock instead of the cluster's time, which is the median of the voters' clocks.
 const CHECK_INTERVAL_MS: u64 = 250;
 
-/// Pause between those checks once this node is serving and has read the clocks of all voters.
+/// Replaces `CHECK_INTERVAL_MS` once this node is serving and has read the clocks of all voters.
 const CHECK_SETTLED_INTERVAL_MS: u64 = 1_000;
 
 /// Longest log filter that can be set.
@@ -52,12 +52,12 @@ pub struct Agents {
 }
 
 impl Agents {
-    /// Calls the agents through the control actors of their nodes.
+    /// Creates an `Agents` that reaches each member's agent through that member's control actor.
     pub fn new(actors: ActorCluster, cluster: Arc<dyn ClusterController>, replica: Arc<Replica>) -> Self {
         Self { actors, cluster, replica }
     }
 
-    /// Returns the function with which the reconciler polls each member's report.
+    /// Returns a function that fetches all members' reports. The reconciler, which makes membership changes on the leader, calls it.
     pub fn declarations(self: Arc<Self>) -> Poll {
         Arc::new(move || {
             let agents = self.clone();
@@ -68,8 +68,8 @@ impl Agents {
         })
     }
 
-    /// Polls the members whenever the table of reports asks for it, and derives the cluster's time from the
-    /// reports. The future never completes.
+    /// Fetches a member's report whenever this node's table of reports says that one is due. Also sets the cluster's time from
+    /// the clocks in the reports. The future never completes.
     pub fn keep_polling(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let agents = &*self;
@@ -98,8 +98,8 @@ impl Agents {
                     tokio::select! {
                         () = &mut pause => break,
                         due = reports.due_calls() => calls.extend(due.into_iter().map(ask)),
-                        // Set the time only when all calls have ended: the first answer could come from a
-                        // wrong clock.
+                        // Update the cluster's time only when all calls have ended, because the first member to answer could
+                        // have a wrong clock.
                         Some(()) = calls.next() => if calls.is_empty() {
                             set_time();
                         },
@@ -131,12 +131,13 @@ impl Agents {
         (view, clock)
     }
 
-    /// Returns the answers of all members, adjusted for an operator: the lag of each member is counted from
-    /// the highest committed index that any member reports.
+    /// Returns the answers of all members, for display to an operator. Each member's lag is recomputed against the highest
+    /// committed index that any member reports.
     async fn answers(&self, status: &ClusterStatus, max_age: Duration) -> Vec<Answer> {
         let mut views = self.replica.reports.answers(max_age).await;
         if status.state == NodeState::Removed {
-            // A removed node would otherwise report that the members have lost their data.
+            // This node was removed, so the members reject its calls. Replace the reasons for these failures, which would
+            // wrongly say that the members have lost their data.
             for reason in views.iter_mut().filter_map(|(view, _)| view.reason.as_mut()) {
                 "it no longer admits this node".clone_into(reason);
             }
@@ -155,8 +156,8 @@ impl Agents {
     }
 }
 
-/// Builds the view of a member from its agent's answer. If the call got no answer, `lost` returns since when
-/// and why the member is unreachable. It returns `None` for this node, which is never unreachable.
+/// Builds the view of a member from its agent's answer. If the call got no answer, the closure `lost` supplies since when and
+/// why the member is unreachable. That closure returns `None` for this node, which is never unreachable.
 fn view_of(node_id: NodeId, answer: AgentAnswer, lost: impl FnOnce() -> Option<Lost>) -> NodeView {
     let (unreachable_since_ms, reason) = match answer {
         Ok(AgentReply::Report(report)) => {
@@ -189,7 +190,7 @@ impl NodeAgents for Agents {
         let own = status.node_id;
         let joint_voters = self.cluster.joint_voters();
         let mut answers = self.answers(&status, max_age).await;
-        // If this node is not a member, add its own report, which says why.
+        // If this node is not a member, add its own report too. That report says why it is not a member.
         if status.members.iter().all(|member| member.node_id != own) {
             answers.push(self.view(own).await);
         }

@@ -1,15 +1,15 @@
-//! The clocks of the other members, as their reports show them. The median of the voters' clocks is the cluster's time.
+//! Computes the cluster's time, which is the median of the voters' clocks. The other members' clocks are read from their reports.
 //!
 //! # Invariants
-//! A member that is down counts with its last reading, so that its failure does not move the cluster's time.
+//! If a member is down, the last reading of its clock is still used, so that its failure does not move the cluster's time.
 
 use std::ops::RangeInclusive;
 
 use aspen_model::{ClusterStatus, NodeId, Role};
 use aspen_service::replica::reports::Reports;
 
-/// A clock that is within this distance of the median is not corrected, because each reading is late by the
-/// travel time of its report.
+/// This node's clock is not corrected if it is within this distance of the median. Readings of other clocks are inexact anyway,
+/// because each is late by the travel time of its report.
 const TOLERANCE_MS: u64 = 1_000;
 
 /// Whether this node is a member, and all other voters have reported.
@@ -18,8 +18,8 @@ pub(crate) fn are_read(reports: &Reports, status: &ClusterStatus) -> bool {
         && other_voters(status).all(|node_id| reports.last(node_id).is_some())
 }
 
-/// Returns the range to which this node's clock is clamped to give the cluster's time: the median of the
-/// voters' clocks, within the tolerance.
+/// Returns the range around the median of the voters' clocks that `TOLERANCE_MS` allows. Clamping this node's clock to that
+/// range gives the cluster's time.
 pub(crate) fn range_ms(reports: &Reports, status: &ClusterStatus) -> RangeInclusive<u64> {
     let now_ms = |node_id: NodeId| {
         let (at, clock_ms) = reports.last(node_id)?.clock?;
@@ -33,8 +33,8 @@ fn other_voters(status: &ClusterStatus) -> impl Iterator<Item = NodeId> {
     voters.map(|member| member.node_id).filter(|node_id| *node_id != status.node_id)
 }
 
-/// Computes that range from the other voters' clocks. With an even number of clocks, the later of the two
-/// middle ones is the median, because a clock without a battery is behind, not ahead.
+/// Computes the result of `range_ms` from the other voters' clocks. With an even number of clocks, the later of the two middle
+/// ones is the median, because a clock without a battery is behind, not ahead.
 fn median_range(mut others_ms: Vec<u64>, own: Role) -> RangeInclusive<u64> {
     others_ms.sort_unstable();
     let own_count = usize::from(own != Role::Learner);

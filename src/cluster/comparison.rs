@@ -1,14 +1,13 @@
 //! Compares the keys of all members by their hashes, to find differences that no checksum shows.
 //!
-//! One member goes through the keys chunk by chunk. All members hash a chunk at the same revision, which is
-//! the newest one at that moment. So no member has to retain history, and a comparison of gigabytes continues
-//! across any compaction or restore. At the end, all members receive the outcome, and include it in their
-//! reports.
+//! One member runs the comparison, and goes through the keys chunk by chunk. All members hash a chunk at the same revision,
+//! which is the newest one at that moment. So no member has to retain history, and a comparison of gigabytes continues across
+//! any compaction or restore. At the end, all members receive the outcome, and include it in their reports.
 //!
 //! # Invariants
-//! - A difference counts only if the members have it at the same log index. A member that lags or fails is left out.
-//! - A member stops its comparison if a member with a lower ID is running one, so that the keys are read
-//!   about once for each scrub.
+//! - Two members count as different only if their hashes differ at the same log index. A member that lags or fails is left out.
+//! - A member stops its comparison if a member with a lower ID is running one. So the cluster runs about one comparison for each
+//!   scrub (the periodic check of the disk), and not one for each member.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,8 +23,8 @@ use super::hashes::chunk::{CHUNK_BYTES, Chunk, Hashed};
 use super::hashes::differences::Outcome;
 use super::hashes::{HASH_TIMEOUT, HashCall};
 
-/// Attempts at one chunk before a member that sends no hash is left out. An attempt can fail because a
-/// compaction has removed its revision.
+/// Maximum number of attempts to hash one chunk. A member that still sends no hash is then left out of the comparison. An
+/// attempt can fail because a compaction has removed the revision to be hashed.
 const ATTEMPTS_MAX_COUNT: usize = 4;
 
 /// Runs comparisons from this node.
@@ -84,8 +83,8 @@ impl Comparison {
         Outcome { compared: BTreeSet::new(), ..outcome }
     }
 
-    /// Asks the members to hash the chunk that starts at `from`, and returns those hashes that can be
-    /// compared.
+    /// Asks the members to hash the chunk that starts at `from`. Returns only the hashes that can be compared, because they are
+    /// equal or hold at the same log index.
     async fn hash(
         &self,
         members: &BTreeSet<NodeId>,
@@ -100,9 +99,9 @@ impl Comparison {
         if first.values().zip(first.values().skip(1)).all(|(one, other)| one.digest == other.digest) {
             return first;
         }
-        // The hashes differ, but the members have read at different log indexes, and several log entries can
-        // contribute to one revision. So hash again after the highest of these indexes. A hash that is the
-        // same before and after that index is also the hash at that index.
+        // The hashes differ, but that may be harmless: the members may have read at different log indexes, and several log
+        // entries can contribute to one revision. So hash again once the members have applied the highest of these indexes. If a
+        // member's two hashes are equal, that is also its hash at exactly that index, so it can be compared.
         let index = first.values().map(|hashed| hashed.index).fold(index, u64::max);
         tokio::time::sleep(pause).await;
         let second = self.call(members, HashCall::Hash(Chunk { index, ..chunk })).await;

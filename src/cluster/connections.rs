@@ -1,10 +1,10 @@
-//! Keeps one session with each member, over an iroh connection of its own.
+//! Keeps one `ractor_cluster` session open with each member. Each session has its own iroh connection.
 //!
-//! Of two members the one with the lower id dials, and dials again whenever the session has ended. `ractor_cluster` does
-//! not reconnect by itself.
+//! In each pair of members, the one with the lower ID dials. It dials again whenever the session has ended, because
+//! `ractor_cluster` does not reconnect by itself.
 //!
 //! # Invariants
-//! A session and its connection end together. So the transport, which disconnects a removed member, also ends its session.
+//! A session and its connection end together. So when the transport disconnects a removed member, that member's session ends too.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,8 +30,8 @@ const ACCEPTED_MAX_COUNT: usize = 64;
 /// attempt, up to `RECONNECT_MAX_MS`.
 const RECONNECT_MIN_MS: u64 = 50;
 
-/// Longest pause between two dials. It must be well below the five seconds for which a membership change
-/// waits for the session, if the change goes through a member that has just returned.
+/// Longest pause between two dials. A membership change that goes through a member that has just returned waits five seconds for
+/// that member's session. This pause must be well below that.
 const RECONNECT_MAX_MS: u64 = 1_000;
 
 /// Time for the member that dialed to open the session's stream, which it does at once.
@@ -46,7 +46,7 @@ pub struct Connections {
 }
 
 impl Connections {
-    /// Returns the new value, and the queue into which the transport puts accepted connections.
+    /// Creates a `Connections`, and the sender through which the transport passes it accepted connections.
     pub fn new(cluster: ActorCluster) -> (Self, mpsc::Sender<ControlConnection>) {
         let (queue, accepted) = mpsc::channel(ACCEPTED_MAX_COUNT);
         (Self { cluster, accepted: Arc::new(Mutex::new(accepted)) }, queue)
@@ -103,8 +103,8 @@ async fn dial(cluster: &ActorCluster, peer: NodeId) -> Result<ControlConnection,
         false => ControlProtocol::Actors,
     };
     let dialed = ControlConnection::dial(&cluster.dialer, peer, protocol()).await?;
-    // Check the protocol again: the hello on this connection may be the first to show that the member was
-    // upgraded.
+    // Check the protocol again. The handshake on this connection may have just revealed that the member was upgraded, and so
+    // needs another protocol.
     if dialed.protocol != protocol() {
         return Err("it was restarted with another version".to_owned());
     }

@@ -1,12 +1,12 @@
-//! The control actor of a node, and typed calls to it.
+//! The control actor of a node, and typed calls to it. Other members call this actor for reports, operations on the node, and
+//! requests to the leader.
 //!
-//! The actor only dispatches. What a call does is in [`ControlHandler`], whose implementation calls plain functions.
+//! The actor only dispatches. [`ControlHandler`] carries out each call, and its implementation calls plain functions.
 //!
 //! # Invariants
-//! - Each call runs in a task of its own, so a slow call delays no other. A call continues when its caller
-//!   gives up.
-//! - At most `CALLS_MAX_COUNT` operations and as many leader calls run at a time; further ones are refused at once.
-//!   Reports wait for nothing, and are never refused.
+//! - Each call runs in a task of its own, so a slow call delays no other. A call continues when its caller gives up.
+//! - At most `CALLS_MAX_COUNT` operations and as many leader calls run at a time; further ones are refused at once. Requests for
+//!   a report never wait, and are never refused.
 //! - Every call has a timeout. If a call was sent and not answered, its outcome is reported as unknown.
 
 use std::sync::{Arc, Mutex};
@@ -37,7 +37,7 @@ pub(crate) const CALLS_MAX_COUNT: usize = 64;
 /// Carries out the calls that a node's control actor receives.
 #[async_trait]
 pub trait ControlHandler: Send + Sync + 'static {
-    /// Reports on the node, or operates it.
+    /// Returns a report on this node, or runs an operation on it, such as a snapshot.
     async fn operate(&self, request: AgentRequest) -> AgentAnswer;
 
     /// Whether the node leads.
@@ -49,10 +49,11 @@ pub trait ControlHandler: Send + Sync + 'static {
     /// Bootstraps a cluster whose only member is this node.
     async fn init(&self) -> Result<ClusterStatus, ClusterError>;
 
-    /// Takes part in a comparison of keys.
+    /// Serves one call of the comparison of all members' keys: hashes a chunk of keys, or stores the outcome.
     async fn hash(&self, call: HashCall) -> Option<Hashed>;
 
-    /// Stores and returns the later of two reports on a backup chain: the caller's and this node's.
+    /// Merges the caller's report on the progress of a continuous backup (a chain) with this node's. Stores and returns the
+    /// newer of the two.
     fn chain(&self, report: Option<ChainReport>) -> Option<ChainReport>;
 
     /// Measures the load of the node's clients for the duration in `request`. Returns `None` if too many
@@ -125,8 +126,8 @@ impl ControlRef {
         self.agent_answer(answer, began)
     }
 
-    /// Asks for a report, which the member sends as edits to `base`. If the answer includes a new base, it
-    /// replaces `base`.
+    /// Asks for the member's report. To save traffic, the member sends only the edits to `base`, an earlier report. If the
+    /// answer includes a new base, it replaces `base`.
     pub(crate) async fn report(&self, base: &mut Option<Base>, timeout: Duration) -> AgentAnswer {
         let known = base.as_ref().map(|base| base.id);
         let began = Instant::now();
@@ -183,13 +184,14 @@ impl ControlRef {
         }
     }
 
-    /// Sends one call of a comparison of keys. Returns `None` if the member has sent no hash, for whatever
-    /// reason.
+    /// Sends the member one call of the comparison of all members' keys, such as a request to hash a chunk. Returns `None` if
+    /// the member has sent no hash, for whatever reason.
     pub(crate) async fn hash(&self, call: HashCall, timeout: Duration) -> Option<Hashed> {
         self.call(|reply| ControlMessage::Hash(Json::new(call), reply), timeout).await.ok()?
     }
 
-    /// Exchanges reports of a backup chain. Returns `None` if the member has sent none, for whatever reason.
+    /// Sends `own`, this node's report on the progress of a continuous backup (a chain), and returns the member's report.
+    /// Returns `None` if the member has sent none, for whatever reason.
     pub(crate) async fn chain(&self, own: Option<ChainReport>, timeout: Duration) -> Option<ChainReport> {
         self.call(|reply| ControlMessage::Chain(Json::new(own), reply), timeout).await.ok()?
     }
@@ -354,9 +356,9 @@ async fn lead(
     let LeaderCall { from, request } = call.map_err(unknown)?;
     let what = describe(&request).ok_or_else(|| unknown("it is not a control call".to_owned()))?;
     let _permit = permits.try_acquire().map_err(|_| KvError::Overloaded { in_work: CALLS_MAX_COUNT })?;
-    // Two cases would flood the log. A node that does not lead refuses the call, and its caller retries many
-    // times a second. And a machine that waits for a node ID keeps applying, for a reason that the reconciler
-    // logs.
+    // Log the call, except in two cases that would flood the log. If this node is not the leader, it refuses the call, and the
+    // caller retries many times a second. And a machine that waits for a node ID keeps sending `Apply`; the reconciler already
+    // logs why it has to wait.
     if handler.is_leader() && !matches!(request, ForwardRequest::Apply(_)) {
         let from =
             from.map_or_else(|| "a member of an older version".to_owned(), |from| format!("node {from}"));

@@ -1,7 +1,8 @@
 //! Sends calls from one node to the control actor of any member.
 //!
 //! # Invariants
-//! A call never dials. Without a session it fails at once, and says that nothing was sent.
+//! A call never opens a connection. If there is no session with the member, the call fails at once, and its error says that
+//! nothing was sent.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +28,7 @@ use aspen_transport::Dialer;
 pub struct ActorCluster {
     /// This node's control actor.
     pub own: ControlRef,
-    /// This node's node server.
+    /// This node's `ractor_cluster::NodeServer`, which runs the sessions with the other members.
     pub server: NodeServerHandle,
     /// The results of comparing the members' keys by their hashes.
     pub hashes: Arc<Hashes>,
@@ -42,8 +43,8 @@ impl ActorCluster {
     /// If an actor cannot be started.
     pub fn start(dialer: Dialer) -> BoxFuture<'static, Result<(Self, HandlerSlot), SpawnErr>> {
         Box::pin(async move {
-            // The control actor starts before the server, so that every session announces the actor before
-            // the session is ready.
+            // Start the control actor before the node server, so that every session announces the actor to its peer before the
+            // session is ready.
             let (own, slot) = ControlRef::spawn(dialer.node_id()).await?;
             let server = start_on_own_thread(dialer.node_id(), dialer.endpoint.boot()).await?;
             Ok((Self { own, server, hashes: Arc::default(), dialer, members: Arc::default() }, slot))
@@ -84,8 +85,8 @@ impl ActorCluster {
             Err(AgentError::NoAnswer { .. }) if is_report => {
                 self.members.note_lost(node_id, began_ms, "it gave no answer in time".to_owned());
             }
-            // An operation can time out on a healthy node, so only an unanswered report marks the member as
-            // lost.
+            // Do not mark the member as unreachable, because an operation can time out on a healthy node. Only an unanswered
+            // request for a report does that.
             Err(AgentError::NoAnswer { .. } | AgentError::Unreachable { .. }) => {}
             _ => self.members.note_answer(node_id),
         }
@@ -95,7 +96,8 @@ impl ActorCluster {
     /// Why a member cannot be called, and since when.
     pub(crate) fn lost(&self, node_id: NodeId) -> Lost {
         let lost = self.members.lost(node_id);
-        // Prefer the last error of Raft's connections, which is closer to the cause.
+        // Prefer the last error of Raft's connections to this member, because it describes the cause better than the control
+        // connection's error.
         Lost { reason: self.dialer.last_error(node_id).unwrap_or(lost.reason), ..lost }
     }
 
@@ -103,8 +105,8 @@ impl ActorCluster {
         if node_id == self.own.node_id() {
             return Some(self.own.clone());
         }
-        // Check the connection too, because a session outlives it for a moment. A call on such a session
-        // would end with an unknown outcome, although it could have been refused before it was sent.
+        // Check the connection too, because a session outlives its connection for a moment. A call on such a session would end
+        // with an unknown outcome. Refusing the call here shows the caller that nothing was sent.
         self.members.connection(node_id).and_then(|_| ControlRef::of(&self.server, node_id))
     }
 }

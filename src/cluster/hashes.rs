@@ -1,4 +1,5 @@
-//! A member's part in a [comparison](super::comparison): it hashes chunks of its keys, and keeps the outcome.
+//! A member's part in a [comparison](super::comparison) of all members' keys. The member hashes chunks of its keys, and stores
+//! the comparison's outcome.
 
 pub mod chunk;
 pub mod differences;
@@ -18,7 +19,7 @@ use self::differences::{Differences, Names, Outcome};
 /// of this time.
 pub(crate) const HASH_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What the member that runs a comparison asks of the others. Its JSON must stay stable.
+/// A request from the member that runs a comparison of keys to the other members. Its JSON must stay stable.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum HashCall {
     /// Hash a chunk.
@@ -62,7 +63,8 @@ impl Hashes {
         }
     }
 
-    /// Whether a member with a lower ID has asked this node for a hash since the last call of this function.
+    /// Whether a member with a lower ID is running a comparison, which makes this node's own unnecessary. Returns true if such a
+    /// member has asked for a hash since the last call of this function.
     pub(crate) fn take_is_covered(&self) -> bool {
         self.is_covered.swap(false, Ordering::Relaxed)
     }

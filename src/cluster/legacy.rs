@@ -1,10 +1,11 @@
-//! Control calls with members of release 0.1.1, which have no node server. A rolling upgrade needs it.
+//! Exchanges control calls with members of release 0.1.1 during a rolling upgrade. That release has no `ractor_cluster` node server.
 //!
-//! Such a member calls agents on a connection of `aspen/agent/1`: each call is a stream with a request and its answer, both
-//! in JSON. It sends control calls to the leader the way it forwards writes. Here its calls are passed to the control actor.
+//! Such a member calls other nodes' agents over a connection with the protocol `aspen/agent/1`. Each call is one stream, with a
+//! request and its answer in JSON. The member sends control calls to the leader in the same way as it forwards writes. This
+//! module passes both kinds of call to the control actor.
 //!
 //! # Invariants
-//! - Two members that both have a node server use nothing of this.
+//! - Two members that both have a node server do not use this module.
 //! - A request has at most [`REQUEST_MAX_BYTES`], an answer at most [`ANSWER_MAX_BYTES`].
 
 use std::time::{Duration, Instant};
@@ -31,15 +32,16 @@ use std::sync::Arc;
 /// Largest request to an agent. The longest one is a log filter.
 pub const REQUEST_MAX_BYTES: usize = 16 * 1024;
 
-/// Time for a caller to send its request, and again to take the answer.
+/// Timeout for a caller to send its request. The same timeout applies separately to its reading of the answer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Whether a member lacks a node server. Every release that supports cluster version 2 has one.
+/// Whether `peer` needs the legacy protocol, because it has no node server. Every release that supports cluster version 2 has a
+/// node server.
 pub(crate) fn is_spoken_by(dialer: &Dialer, peer: NodeId) -> bool {
     dialer.version_supported_by(peer).is_some_and(|supports| supports < ClusterVersion::SECOND)
 }
 
-/// Whether a control connection leads to such a member.
+/// Whether a control connection uses the legacy protocol of release 0.1.1.
 pub(crate) fn is_spoken_on(connection: &Connection) -> bool {
     ControlProtocol::of(connection.alpn()) == Some(ControlProtocol::Legacy)
 }
@@ -54,7 +56,7 @@ pub(crate) async fn call_leader(
     Forwarding::new(dialer.clone()).forward(leader, request, timeout_ms).await
 }
 
-/// Serves what members forward, and diverts the control calls among it to the control actor.
+/// Serves the requests that members forward to this node. Control calls among them are passed to the control actor.
 pub struct Forwarded {
     /// Serves reads, writes and leases.
     pub requests: Arc<ForwardedRequests>,
@@ -104,7 +106,7 @@ pub(crate) async fn operate(
 /// Sends a request, and returns the answer or why it cannot be decoded. Returns `None` if the stream ends without one.
 async fn exchange(connection: &Connection, request: AgentRequest) -> Option<Result<AgentAnswer, String>> {
     let (mut send, mut recv) = connection.open_bi().await.ok()?;
-    // A member that has refused the request reads no more of it.
+    // The write fails if the member has refused the request and stopped reading. Read its answer anyway.
     if send.write_all(&Json::new(request).into_bytes()).await.is_ok() {
         send.finish().ok();
     }

@@ -1,8 +1,8 @@
 //! The messages of the control actor.
 //!
-//! The derive macro of `ractor_cluster` encodes the variant's name and connects the reply port across nodes.
-//! The payloads are JSON. A payload of another version must get an answer and not be dropped, so decoding
-//! yields a `Result` that the actor can answer with an error.
+//! The derive macro of `ractor_cluster` encodes the variant's name and connects the reply port across nodes. The payloads are
+//! JSON. A node of another version may send a payload that this build cannot decode, and it must still get an answer. So
+//! decoding yields a `Result`, and the actor answers an `Err` with an error.
 
 use aspen_model::json::{TopForm, TopReplyForm};
 use aspen_model::{AgentError, AgentReply, AgentRequest, ClusterError, ClusterStatus, NodeId};
@@ -23,10 +23,10 @@ pub const ANSWER_MAX_BYTES: usize = 4 * 1024 * 1024;
 /// What any member can send a control actor. The names of the variants must stay stable.
 #[derive(RactorClusterMessage)]
 pub enum ControlMessage {
-    /// Report on the node, or operate it.
+    /// Return a report on the node, or run an operation on it, such as a snapshot.
     #[rpc]
     Agent(Json<AgentRequest>, RpcReplyPort<Json<AgentAnswer>>),
-    /// Change members, tickets or the leader. Only the leader accepts it.
+    /// Change the membership, the join tickets or the leader. Only the leader accepts this call.
     #[rpc]
     Leader(Json<LeaderCall>, RpcReplyPort<Json<LeaderAnswer>>),
     /// Bootstrap a cluster whose only member is the receiving node.
@@ -39,7 +39,8 @@ pub enum ControlMessage {
     /// the caller has. Only builds that support cluster version 4 know this call.
     #[rpc]
     Report(Json<Option<u64>>, RpcReplyPort<Json<Delta>>),
-    /// Exchange the last report on a backup chain. Only builds that support cluster version 5 know this call.
+    /// Exchange the newest report on the progress of a continuous backup (a chain). Only builds that support cluster version 5
+    /// know this call.
     #[rpc]
     Chain(Json<Option<ChainReport>>, RpcReplyPort<Json<Option<ChainReport>>>),
     /// Measure the load of the node's clients. Only builds that support cluster version 5 know this call.

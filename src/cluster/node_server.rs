@@ -1,15 +1,13 @@
 //! A typed handle on a `ractor_cluster::NodeServer`, whose sessions run over any [`ClusterBidiStream`].
 //!
-//! The handle does no authentication: the caller of [`NodeServerHandle::attach`] states which node a stream
-//! leads to.
+//! The handle does no authentication: the caller of [`NodeServerHandle::attach`] states which node a stream leads to.
 //!
 //! # Invariants
-//! - Sessions exist only over attached streams. The server always opens a TCP listener. That listener is
-//!   bound to loopback and closed before `start` returns, and any session that came through it meanwhile is
-//!   killed.
+//! - Sessions exist only over streams that were passed to `attach`. `ractor_cluster` always opens a TCP listener, so that
+//!   listener is bound to loopback and closed before `start` returns. Any session that came through it meanwhile is killed.
 //! - The server never dials by itself.
-//! - The server's name is unique to this process, so a session with a restarted peer is never mistaken for a
-//!   duplicate of an old session.
+//! - The server's name is unique to this process, so a session with a restarted peer is never mistaken for a duplicate of an old
+//!   session.
 //! - A new session with a node replaces the older one. It is ready within `SESSION_READY_TIMEOUT_MS`, or is ended.
 
 use std::net::{IpAddr, Ipv4Addr};
@@ -31,7 +29,7 @@ const FRAME_MAX_BYTES: u64 = ANSWER_MAX_BYTES as u64 + 1_024;
 /// Time for a new session to become ready, which takes three round trips.
 const SESSION_READY_TIMEOUT_MS: u64 = 5_000;
 
-/// Longest wait for the listener, or for an older session with the same node, to end.
+/// Longest wait for an actor to stop. It applies to the node server's TCP listener, and to an older session that a new one replaces.
 const ACTOR_END_TIMEOUT_MS: u64 = 1_000;
 
 /// The cookie that `ractor_cluster` asks for. It is no secret: streams are authenticated before they are attached.
@@ -84,8 +82,8 @@ impl NodeServerHandle {
     /// # Errors
     /// If an actor cannot be started, for example because the machine has no address 127.0.0.1.
     pub async fn start(node_id: NodeId, boot: u64) -> Result<Self, SpawnErr> {
-        // The name also serves as the host, because a server mistakes a peer with the same name or host for
-        // itself.
+        // This unique name is also used as the server's host name. `ractor_cluster` mistakes a peer for the server itself if
+        // either their names or their host names are equal.
         let name = format!("node-{node_id}-{boot:016x}");
         let mode = Some(NodeConnectionMode::Isolated);
         let server = NodeServer::new(0, COOKIE.to_owned(), name.clone(), name, None, mode)
@@ -125,8 +123,8 @@ impl NodeServerHandle {
         stream: impl ClusterBidiStream,
         side: Side,
     ) -> Result<Session, AttachError> {
-        // End older sessions first, because `ractor_cluster` would keep a random one of two sessions with the
-        // same process.
+        // End older sessions with this peer first. Given two sessions with the same process, `ractor_cluster` would keep one at
+        // random.
         let replaced = self.sessions.end_all_with(peer);
         if tokio::time::timeout(Duration::from_millis(ACTOR_END_TIMEOUT_MS), replaced).await.is_err() {
             tracing::debug!(%peer, "an older session with node {peer} has not ended yet");
@@ -152,7 +150,7 @@ impl NodeServerHandle {
     }
 }
 
-/// A stream with the label that its session is known by.
+/// A stream with a unique label, by which its session is identified later.
 struct Labelled {
     stream: Box<dyn ClusterBidiStream>,
     label: String,

@@ -21,18 +21,18 @@ use self::policy::{Policy, Poll};
 /// Pause between two polls while another voter outranks the leader, and between two checks whether this node leads.
 const POLL_INTERVAL_MS: u64 = 500;
 
-/// Pause between two polls while no transfer is likely. These are the idle polls.
+/// Pause between two polls while no leadership transfer is likely. Such a poll is called idle.
 const IDLE_POLL_INTERVAL_MS: u64 = 2_000;
 
-/// An idle poll reuses reports up to this age, such as those that the reconciler has fetched. So a changed
-/// priority or a returned voter is noticed within this age plus `IDLE_POLL_INTERVAL_MS`.
+/// An idle poll, which is made while no transfer is likely, reuses reports up to this age, such as those that the reconciler has
+/// fetched. So the leader notices a changed priority or a returned voter within this age plus `IDLE_POLL_INTERVAL_MS`.
 const IDLE_REPORT_MAX_AGE_MS: u64 = 3_000;
 
-/// Any other poll reuses the reports that another task has fetched only up to this age.
+/// While a transfer may be due, a poll reuses the reports that another task has fetched only up to this age.
 const REPORT_MAX_AGE_MS: u64 = 100;
 
-// The policy compares each report with the previous poll, so a report must be newer than that poll. A pause
-// may last only half of its interval.
+// The policy compares each report with the results of the previous poll, so a reused report must be newer than that poll. Two
+// polls may be only half of `POLL_INTERVAL_MS` apart, because the timer can fire early.
 const _: () = assert!(REPORT_MAX_AGE_MS < POLL_INTERVAL_MS / 2);
 
 /// Transfers the leadership whenever the priorities call for it. Runs until it is dropped.
@@ -65,8 +65,8 @@ pub fn keep<'a>(raft: &'a RaftHandle, services: &'a Services) -> BoxFuture<'a, (
     })
 }
 
-/// Returns this node's ID, its term and the voters, if this node leads, is not the only voter, and no change
-/// of the voters is in progress.
+/// Returns this node's ID, its term and the voters. Returns `None` if this node is not the leader, if it is the only voter, or
+/// if a change of the voters is in progress.
 fn leadership(raft: &RaftHandle, services: &Services) -> Option<(NodeId, u64, Vec<NodeId>)> {
     if !services.replica.is_leader() {
         return None;

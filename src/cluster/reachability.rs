@@ -1,7 +1,6 @@
-//! Tracks the control connection with each member, or since when and why the member is unreachable.
+//! Tracks each member's control connection. For an unreachable member, it records since when and why.
 //!
-//! This is known before a call is made, so a status request reports a dead member without waiting for a
-//! timeout.
+//! Because this is known before any call is made, a status request can report a dead member without waiting for a timeout.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
@@ -51,8 +50,8 @@ impl Reachability {
     /// Records a member's new connection. It replaces the older one, even if that has not been seen to end.
     pub fn note_open(&self, peer: NodeId, connection: &Connection) {
         let mut members = self.lock();
-        // Drop all closed connections: they keep their buffers, and that of a removed member would never be
-        // replaced.
+        // Drop the closed connections of all members, because they still hold their buffers. A removed member's connection would
+        // otherwise stay forever, as no new one replaces it.
         for member in members.values_mut() {
             if member.connection.take_if(|older| older.close_reason().is_some()).is_some() {
                 member.report_base = None;
@@ -68,8 +67,8 @@ impl Reachability {
             return;
         }
         let now_ms = now_ms();
-        // A failure from more than two idle timeouts ago had another cause, so the outage is not dated from
-        // it.
+        // Forget a recorded failure that is more than two idle timeouts old. It had another cause than the end of this
+        // connection, so it must not count as the start of this outage.
         let was_alive_ms = now_ms.saturating_sub(u64::try_from((idle * 2).as_millis()).unwrap_or(u64::MAX));
         if self.lost(peer).since_ms < was_alive_ms {
             self.note_answer(peer);
@@ -77,7 +76,7 @@ impl Reachability {
         self.note_lost(peer, now_ms, format!("the connection to it ended: {reason}"));
     }
 
-    /// Returns the earlier report against which a member sends its next reports as edits.
+    /// Returns the last full report that `peer` has sent. The member sends its next reports as edits to this one.
     pub fn report_base(&self, peer: NodeId) -> Option<Base> {
         self.lock().get(&peer)?.report_base.clone()
     }

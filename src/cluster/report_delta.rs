@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 /// report.
 const EDITS_MAX_COUNT: usize = 24;
 
-/// After this many deltas, the next report becomes the new base, so that a value that changed once is not
-/// sent forever.
+/// After a base has been used for this many reports, the next report becomes the new base. Otherwise a value that changed once
+/// would be sent as an edit forever.
 const BASE_USES_MAX_COUNT: u32 = 256;
 
 /// The earlier report to which edits apply. It is sent between nodes, so its JSON must stay stable.
@@ -28,8 +28,8 @@ pub(crate) struct Base {
     text: String,
 }
 
-/// The index of a chunk, the number of leading bytes that the chunk keeps, and the text that replaces the
-/// rest.
+/// One edit to a comma-separated chunk of the base report: the chunk's index, the number of its leading bytes that stay, and the
+/// text that replaces the rest.
 type Edit = (u32, u32, String);
 
 /// A report as edits to an earlier one, which is included if the caller lacks it. The edits are ordered by

@@ -1,7 +1,8 @@
 //! Tracks the sessions of a node server, and the peer of each.
 //!
-//! A session is known by the label that its stream got when it was attached. So its peer is the one that the transport
-//! authenticated, whatever the session itself claims. A session without such a label is killed before it is authenticated.
+//! Each stream gets a unique label when it is attached to the node server, and the label identifies the stream's session. So a
+//! session's peer is the node that the transport authenticated, whatever name the other end claims. A session without such a
+//! label is killed before it is authenticated.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -47,7 +48,7 @@ pub struct Session {
 }
 
 impl Sessions {
-    /// Makes an entry for a stream that is about to be attached.
+    /// Registers a stream to `peer` and gives it a label, before the stream is attached to the node server.
     pub(crate) fn announce(&self, peer: NodeId) -> Session {
         let mut table = self.lock();
         table.labels += 1;
@@ -61,7 +62,8 @@ impl Sessions {
     pub(crate) async fn end_all_with(&self, peer: NodeId) {
         let stages: Vec<_> = {
             let mut table = self.lock();
-            // A session that has no actor yet loses its entry, and is therefore killed when it opens.
+            // Remove the entries of this peer's sessions that have no actor yet. Without an entry, such a session is killed when
+            // it opens.
             table.by_label.retain(|_, entry| entry.peer != peer || entry.actor.is_some());
             let older = table.by_label.values().filter(|entry| entry.peer == peer);
             older.map(Entry::stop).collect()

@@ -1,10 +1,11 @@
-//! Makes voters that restart at the same time stop one after the other (ADR 0059).
+//! Makes voters that are asked to restart at the same time stop one after the other (ADR 0059).
 //!
-//! A voter polls the members' reports, in which each shows its [`RestartTurn`], and `decision` says whom it waits for.
+//! A voter that is to restart polls the members' reports, which contain each member's [`RestartTurn`]. The module `decision`
+//! then determines which member the voter waits for.
 //!
 //! # Invariants
-//! - A voter publishes its claim to stop, and then polls once more before it stops. So if two voters can
-//!   reach each other, at least one sees the other's claim, and waits.
+//! - A voter publishes its claim to stop, and then polls once more before it stops. So if two voters can reach each other, at
+//!   least one sees the other's claim, and waits.
 //! - The wait ends within `WAIT_MAX_MS`.
 
 mod decision;
@@ -29,8 +30,8 @@ const WAIT_MAX_MS: u64 = 45_000;
 /// Pause between two polls.
 const POLL_INTERVAL_MS: u64 = 100;
 
-/// Time for which a leader waits, so that its followers can receive their own restart signals. If the leader
-/// restarts last, the leadership moves only once.
+/// Time for which a leader that is asked to restart waits first, so that its followers can receive their own restart signals and
+/// go before it. If the leader restarts last, the leadership moves only once.
 const LEADER_DELAY_MS: u64 = 500;
 
 /// Waits until it is this node's turn to stop. The caller must publish the value of `turn` in the node's
@@ -58,9 +59,10 @@ pub fn wait<'a>(
     })
 }
 
-/// Waits until no member with valid settings is restarting or waiting to restart. A node that has refused its
-/// settings may not start again, and the others need its vote during their turns. It publishes no turn
-/// meanwhile, so that no member waits for it, whichever release that member runs.
+/// Makes this node restart last, by waiting until no member with valid settings is restarting or waiting to restart.
+///
+/// Called if this node has refused its last reload of the settings. It may then fail to start again, and the other members need
+/// its vote while they restart. Meanwhile this node publishes no `RestartTurn`, so that no member of any release waits for it.
 async fn let_others_go_first(agents: &dyn NodeAgents) {
     tracing::warn!("the node restarts last, because it has refused its last reload and may not start again");
     sleep(Duration::from_millis(LEADER_DELAY_MS)).await;
@@ -84,8 +86,8 @@ async fn poll(
     let mut logged = None;
     let mut answered = BTreeSet::new();
     loop {
-        // Use the committed index from before this poll, so that a voter that keeps up counts as caught up at
-        // any rate of writes.
+        // Compare the voters with the committed index from before this poll. Against a newer index, a voter that keeps up would
+        // seem to lag under heavy writes.
         let committed = status.committed_index;
         let views = agents.overview().await;
         status = cluster.status();

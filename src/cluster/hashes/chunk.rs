@@ -11,8 +11,8 @@ use aspen_store::state::query::Query;
 use crc32c::crc32c_append;
 use serde::{Deserialize, Serialize};
 
-/// A chunk ends after this many bytes. At the scrub's rate, reading them takes longer than a round trip
-/// between continents.
+/// A chunk ends after this many bytes. At the read rate of the scrub (the periodic check of the disk), a chunk takes longer to
+/// read than a round trip between continents takes.
 pub(crate) const CHUNK_BYTES: usize = 1024 * 1024;
 
 /// Maximum size of the keys and values that are in memory at a time, unless one key with its value is larger.
@@ -36,8 +36,8 @@ pub struct Chunk {
 /// A member's result for a chunk.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Hashed {
-    /// The hash and the end of the chunk. It is `None` if the member's state lacks the revision, which also
-    /// counts as a difference.
+    /// The chunk's hash, and where the chunk ends. It is `None` if the member's state lacks the requested revision, which also
+    /// counts as a difference between members.
     pub(crate) digest: Option<Digest>,
     /// The log index that the member had applied when it finished hashing.
     pub(crate) index: u64,

@@ -1,10 +1,9 @@
-//! Tracks which members hold different keys, and decides which of them are wrong.
+//! Tracks which members hold different keys, and decides which of these members are wrong.
 //!
 //! # Invariants
-//! - A difference is kept until a comparison finds all keys of both members equal, or one of them is no
-//!   longer a member.
-//! - A member is reported as wrong only if it differs from a majority of all members, and that majority
-//!   agrees.
+//! - A difference between two members is kept until a comparison finds all their keys equal, or one of the two is no longer a member.
+//! - A member is reported as wrong only if it differs from a majority of all members, and the members of that majority agree
+//!   with each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -2,21 +2,21 @@
 //!
 //! # Invariants
 //! - The leadership only moves to a strictly higher priority, so transfers alone never form a cycle.
-//! - The target was fit to lead (see `is_fit`) in every poll of this term for `STEADY_MS`, or for
-//!   `STEADY_AT_ZERO_MS` if the leader has priority 0.
-//! - The pause between repeated transfers to one voter grows, whether the transfers fail or the voter loses
-//!   the leadership again. Only successful transfers from a leader of priority 0 keep the shortest pause.
+//! - The target must have been fit to lead (see `is_fit`) in every poll of the last `STEADY_MS`, all within the current term. If
+//!   the leader has priority 0, `STEADY_AT_ZERO_MS` is enough.
+//! - The pause between repeated transfers to one voter grows, whether the transfers fail or the voter loses the leadership
+//!   again. The one exception is a leader of priority 0, which uses the shortest pause if the last transfer succeeded.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use aspen_model::{LEADER_PRIORITY_DEFAULT, NodeId, NodeReport, NodeState, NodeView};
 
-/// Time for which a voter must be fit before it gets the leadership. So a node that crashes soon after each
-/// start never gets it.
+/// How long a voter must have been fit to lead before it gets the leadership. This keeps the leadership away from a node that
+/// crashes soon after each start.
 const STEADY_MS: u64 = 10_000;
 
-/// Time for which a voter must be fit if the leader has priority 0. It spans three polls.
+/// Replaces `STEADY_MS` if the current leader has priority 0. It spans three polls.
 const STEADY_AT_ZERO_MS: u64 = 1_000;
 
 /// Shortest pause between two transfers to the same voter. It doubles with each transfer, because each one
@@ -57,8 +57,8 @@ impl Poll<'_> {
         reports.filter(move |(_, report)| priority(report) > own)
     }
 
-    /// Whether a voter could lead now. `committed` is the leader's committed index at the previous poll, and
-    /// not its current one, so that a voter that keeps up counts as caught up at any rate of writes.
+    /// Whether the voter that sent `report` could lead now. `committed` is the leader's committed index at the previous poll.
+    /// Comparing with the current index instead would make a voter that keeps up seem to lag under heavy writes.
     fn is_fit(&self, report: &NodeReport, committed: Option<u64>) -> bool {
         let paths = report.peers.iter().filter(|path| path.path_type.is_some());
         let reached = 1 + paths.filter(|path| self.voters.contains(&path.node_id)).count();
@@ -86,7 +86,7 @@ pub(super) struct Policy {
     term: u64,
     /// The leader's committed index at the previous poll.
     committed: Option<u64>,
-    /// Since when each voter of a higher priority has been fit.
+    /// For each voter with a higher priority than the leader's, the time since which it has been fit to lead.
     fit_since: BTreeMap<NodeId, Instant>,
     /// The recent transfers to each voter. They are kept across terms, because each transfer ends a term.
     transfers: BTreeMap<NodeId, Transfers>,
@@ -106,7 +106,7 @@ impl Policy {
         }
         self.transfers.retain(|_, past| now - past.last_at < Duration::from_millis(BACKOFF_RESET_MS));
         let before = std::mem::take(&mut self.fit_since);
-        // A leader that is stopping transfers the leadership as part of its shutdown.
+        // Choose no successor if this leader is stopping, because its shutdown transfers the leadership anyway.
         let own = poll.report_of(poll.leader).filter(|own| !is_stopping(own))?;
         let committed = std::mem::replace(&mut self.committed, own.committed_index);
         let fit: Vec<_> = poll.above(own).filter(|(_, report)| poll.is_fit(report, committed)).collect();
@@ -114,17 +114,18 @@ impl Policy {
 
         let steady = Duration::from_millis(if priority(own) == 0 { STEADY_AT_ZERO_MS } else { STEADY_MS });
         let allowed = || fit.iter().filter(|(id, _)| !self.is_backing_off(*id, priority(own), now));
-        // Wait until the voter with the highest priority is steady, which avoids a second transfer.
+        // Consider only the highest priority, even if its voter has not yet been fit for long enough. A transfer to a lower
+        // priority now would need a second transfer later.
         let highest = allowed().map(|(_, report)| priority(report)).max()?;
         let successor = allowed().find(|(id, report)| {
-            // The uptime reveals a restart between two polls.
+            // Limit the time to the voter's uptime, in case the voter has restarted between two polls.
             let fit_for = (now - self.fit_since[id]).min(Duration::from_secs(report.uptime_s));
             priority(report) == highest && fit_for >= steady
         });
         successor.map(|(id, _)| *id)
     }
 
-    /// Forgets since when the voters have been fit, so that each must be fit for the full time again.
+    /// Resets the time for which each voter has been fit to lead, so that each must be fit for the full waiting time again.
     pub fn forget_polls(&mut self) {
         self.fit_since.clear();
     }

@@ -5,14 +5,14 @@ use std::time::Duration;
 use aspen_model::{NodeId, NodeReport, NodeState, NodeView, RestartTurn};
 use aspen_service::replica::own_findings::RELOAD_REFUSED;
 
-/// Time for a voter to restart and catch up. After this time, the node waits for that voter only if the
-/// quorum needs it and it has answered during this wait.
+/// Time that another voter gets to restart and catch up. After that, this node keeps waiting for the voter only if the quorum
+/// needs it, and it has answered at least one poll since this node began to wait.
 const RETURN_TIMEOUT_MS: u64 = 20_000;
 
 /// Time for a majority to elect a leader. A node briefly has no leader whenever the leader restarts.
 const ELECTION_TIMEOUT_MS: u64 = 5_000;
 
-/// What a poll has found of a voter.
+/// A voter's state, as the latest poll of its report shows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Condition {
     Serving,
@@ -55,7 +55,7 @@ pub(super) struct Voter {
     pub is_leader: bool,
     pub condition: Condition,
     pub unfit_for: Duration,
-    /// Whether it has answered any poll of this wait.
+    /// Whether the voter has answered any poll since this node began to wait for its turn.
     pub has_answered: bool,
 }
 
@@ -93,7 +93,7 @@ pub(super) fn decide(own: NodeId, voters: &[Voter]) -> Decision {
     }
 }
 
-/// Whether a member waits for its turn or takes it, and has not refused its last reload.
+/// Whether a member is restarting or waiting to restart, and has not refused its last reload of the settings.
 pub(super) fn restarts_with_valid_settings(view: &NodeView) -> bool {
     let Some(vitals) = view.report.as_ref().and_then(|report| report.vitals.as_ref()) else { return false };
     vitals.restart.is_some() && vitals.findings.iter().all(|finding| finding.code != RELOAD_REFUSED)
