@@ -95,9 +95,8 @@ impl HiqliteCluster {
         }
     }
 
-    /// Waits until the leader has replicated its log to a member, except for at most
-    /// `PROMOTION_LAG_MAX_ENTRIES`. If a member that the leader cannot reach were promoted, its vote would be
-    /// missing from then on.
+    /// Waits until a member lags behind the leader's log by at most `PROMOTION_LAG_MAX_ENTRIES`. This avoids promoting a member
+    /// that the leader cannot reach, which would count towards the quorum without ever voting.
     async fn await_log(&self, node_id: NodeId, deadline: Instant) -> Result<(), ClusterError> {
         let waited_ms = limits::REQUEST_TIMEOUT_MS;
         let until = deadline.min(Instant::now() + Duration::from_millis(waited_ms));
@@ -223,7 +222,7 @@ impl HiqliteCluster {
 }
 
 fn deadline() -> Instant {
-    // Reserve time for the answer of the last call to be sent before the request times out.
+    // End the membership change early enough that the reply to its last call can be sent before the client's request times out.
     let timeout_ms = limits::MEMBERSHIP_TIMEOUT_MS - PING_TIMEOUT_MS;
     Instant::now() + Duration::from_millis(timeout_ms)
 }

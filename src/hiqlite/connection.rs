@@ -1,10 +1,8 @@
-//! The connection to the replicated SQLite, whether this process is a node of the Hiqlite cluster or its
-//! client.
+//! The connection to the replicated SQLite, whether this process is a node of the Hiqlite cluster or its client.
 //!
-//! Hiqlite's client keeps one connection, to the leader. If that connection breaks within its first ten
-//! seconds, the client notices only when it writes to it, and the calls that were in flight never get an
-//! answer. So the link queries each new leader at once ([`Link::refresh`]), and abandons the calls that were
-//! sent to the previous leader.
+//! Hiqlite's client keeps one connection, to the leader. If that connection breaks within its first ten seconds, the client
+//! notices only at its next write to the connection, and the calls that were in flight never get an answer. To work around this,
+//! `Link` queries each new leader at once ([`Link::refresh`]), and abandons the calls that were sent to the previous leader.
 //!
 //! # Invariants
 //! Each call has its own deadline. None relies on Hiqlite's timeouts, which are up to two minutes long.
@@ -28,12 +26,11 @@ use crate::raft_metrics::View;
 /// Time for a query that only refreshes the revision that this process reports.
 pub const REFRESH_TIMEOUT_MS: u64 = 500;
 
-/// Number of queries that are sent after a leader change, while the client may still be connected to the old
-/// leader. The first two may be written to a dead connection without an error, and the third reveals that it
-/// is dead.
+/// Number of queries that are sent after a leader change, to make Hiqlite's client notice that its connection to the old leader
+/// is dead. The first two may be written to a dead connection without an error, and the third reveals that it is dead.
 const ROUSING_COUNT: u64 = 4;
 
-/// Pause between two of these queries.
+/// Pause between two of the queries that `ROUSING_COUNT` counts.
 const ROUSING_PAUSE_MS: u64 = 50;
 
 /// Time from the election of another leader until a call to the old one is abandoned. Hiqlite's client
@@ -73,13 +70,13 @@ pub struct Link {
     /// Whether this process is a node of the cluster itself.
     pub is_embedded: bool,
     stage: watch::Sender<Stage>,
-    /// If this process is a client of the cluster: the last view that it fetched, or the reason why it has
-    /// none.
+    /// The last view of the cluster that this process has fetched, or the reason why it has none. It is used only if the process
+    /// is a client of the Hiqlite cluster, and not one of its nodes.
     seen: watch::Sender<Result<View, String>>,
     revision: AtomicU64,
     /// The last known leader. While the cluster has no leader, this is still the previous one.
     led_by: watch::Sender<Option<NodeId>>,
-    /// The ID of the leader that has answered a query since it was elected, or 0 if none has.
+    /// The current leader's ID, once that leader has answered a query since its election. It is 0 until then.
     reached: AtomicU64,
 }
 
@@ -205,9 +202,9 @@ impl Link {
         Err(no_quorum(&reason))
     }
 
-    /// Reads the wanted spans and the session's last write in one consistent query, and retries until the
-    /// deadline. A linearizable query sees all writes that were acknowledged before it. A stale query
-    /// contacts no other node if this process is itself a node.
+    /// Reads the `wanted` key ranges and the session's last write in one consistent query, and retries until the deadline. A
+    /// linearizable query sees all writes that were acknowledged before it. A stale query is answered locally if this process is
+    /// itself a Hiqlite node.
     pub(super) async fn query(
         &self,
         deadline: Instant,
@@ -233,8 +230,8 @@ impl Link {
         }
     }
 
-    /// Refreshes the leader and the revision that this node reports, and its connection to the leader. A
-    /// failure is not returned: the next read or write reports it.
+    /// Updates the leader and the revision that this node reports. After a leader change, it also checks the connection to the
+    /// leader. A failure is not returned: the next read or write reports it.
     pub async fn refresh(&self) {
         let Stage::Up(client) = self.stage() else { return };
         if let Some(leader) = self.view().ok().and_then(|view| view.leader()) {

@@ -1,9 +1,8 @@
-//! Evaluates a transaction against the rows that a query has read. The outcome says which branch runs, what
-//! each operation returns, and which changes must be written.
+//! Evaluates a transaction against the rows that a query has read. The outcome says which branch runs, what each operation
+//! returns, and which changes must be written.
 //!
-//! The outcome is valid only while the keys that were read are unchanged, which the statement of the write
-//! checks. The write's revision is not known in advance, so a reply holds [`PENDING`] in its place until
-//! [`settle`] replaces it.
+//! The outcome is valid only while the keys that were read are unchanged. The SQL statement that writes the changes checks that.
+//! The write's revision is not known in advance, so a reply holds [`PENDING`] in its place until [`settle`] replaces it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,7 +34,8 @@ pub(super) struct Outcome {
     pub guards: Vec<Guard>,
 }
 
-/// For each comparison and operation of a transaction, the index of its span among the spans that are read.
+/// Maps each comparison and operation of a transaction to the key range (span) that is read for it. Each value is an index into
+/// the list of spans.
 pub(super) struct SpanIndexes {
     compare: Vec<usize>,
     success: Vec<Option<usize>>,
@@ -88,8 +88,7 @@ fn put_step(op: &RequestOp) -> Option<Step> {
     }
 }
 
-/// Returns the spans that must be read to evaluate a transaction, and which span each comparison and
-/// operation uses.
+/// Returns the key ranges (spans) that must be read to evaluate a transaction, and which of them each comparison and operation uses.
 pub(super) fn wanted(txn: &TxnRequest) -> (Vec<Wanted>, SpanIndexes) {
     let mut wanted = Vec::new();
     let mut add_span = |want: Wanted| {
@@ -167,7 +166,7 @@ pub(super) fn settle(response: &mut TxnResponse, revision: Revision) {
 fn holds(compare: &Compare, row: Option<&KeyValue>) -> bool {
     let number = |of: fn(&KeyValue) -> i64| row.map_or(0, of);
     let ordering = match compare.target_union.as_ref() {
-        // Every comparison of the value of an absent key is false.
+        // If the key does not exist, any comparison of its value is false.
         Some(TargetUnion::Value(value)) => match row {
             None => return false,
             Some(row) => row.value.cmp(value),
@@ -176,7 +175,7 @@ fn holds(compare: &Compare, row: Option<&KeyValue>) -> bool {
         Some(TargetUnion::CreateRevision(revision)) => number(|row| row.create_revision).cmp(revision),
         Some(TargetUnion::ModRevision(revision)) => number(|row| row.mod_revision).cmp(revision),
         Some(TargetUnion::Lease(lease)) => number(|row| row.lease).cmp(lease),
-        // An operand that is left out is 0, or an empty value.
+        // If the comparison gives no operand, compare with 0 or with an empty value.
         None => match compare.target() {
             CompareTarget::Value => match row {
                 None => return false,
@@ -276,7 +275,7 @@ impl Run {
         response
     }
 
-    /// Returns the keys of a span, with the changes of the transaction's earlier operations applied.
+    /// Returns the keys that were read from a range, with the changes of the transaction's earlier operations applied.
     fn live(&self, found: &Found) -> BTreeMap<Bytes, KeyValue> {
         let mut live: BTreeMap<Bytes, KeyValue> =
             found.rows.iter().map(|row| (row.key.clone(), row.clone())).collect();

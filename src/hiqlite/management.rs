@@ -23,8 +23,8 @@ pub const PING_TIMEOUT_MS: u64 = 2_000;
 /// Maximum size of an answer. The metrics of a large cluster take tens of kilobytes.
 const ANSWER_MAX_BYTES: usize = 1024 * 1024;
 
-/// Maximum number of characters that an error message quotes from an answer that is not one of Hiqlite's JSON
-/// errors.
+/// Maximum number of characters that an error message quotes from a response body. It applies to bodies that are not Hiqlite's
+/// JSON errors.
 const REASON_MAX_CHARS: usize = 200;
 
 const _: () = assert!(PING_TIMEOUT_MS < limits::REQUEST_TIMEOUT_MS);
@@ -32,7 +32,7 @@ const _: () = assert!(PING_TIMEOUT_MS < limits::REQUEST_TIMEOUT_MS);
 /// The header that carries the secret of the API.
 const SECRET_HEADER: &str = "X-API-SECRET";
 
-/// Calls to the nodes of a Hiqlite cluster.
+/// An HTTP client for the management API of Hiqlite's nodes.
 #[derive(Clone)]
 pub struct Management {
     http: reqwest::Client,
@@ -40,7 +40,7 @@ pub struct Management {
     secret: String,
 }
 
-/// Why a call failed. [`CallError::told`] adds what to do.
+/// Why a management call failed. [`CallError::told`] formats such errors with advice for the operator.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
     /// The connection could not be opened, or the call timed out.

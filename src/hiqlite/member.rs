@@ -1,8 +1,7 @@
-//! The files in which an embedded node's directory records the node's ID, its addresses, and whether it has
-//! been a member.
+//! The files in an embedded Hiqlite node's data directory that record the node's ID, its addresses, and whether it has been a member.
 //!
-//! The directory stores a vote, so its node ID is fixed. The addresses are fixed too, because they are stored
-//! in the cluster's membership, where Hiqlite cannot change them.
+//! A directory's node ID can never change, because the directory stores that node's Raft vote. The addresses cannot change
+//! either, because they are stored in the cluster's membership, where Hiqlite cannot update them.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
@@ -11,13 +10,13 @@ use std::path::{Path, PathBuf};
 
 use super::ticket::Ticket;
 
-/// The file that holds the ticket of the node that owns the directory. The name must stay stable.
+/// The file that holds the ticket (the ID and addresses) of the node that owns the directory. The name must stay stable.
 const TICKET_FILE: &str = "node";
 /// The file that exists once the node has been a member. The name must stay stable.
 const MEMBER_FILE: &str = "member";
 /// Hiqlite keeps its Raft log here.
 const LOG_DIR: &str = "logs";
-/// Hiqlite deletes its Raft log at the start if this variable is `true`.
+/// If this environment variable is `true`, Hiqlite deletes its Raft log at startup.
 const RESET_VARIABLE: &str = "HQL_DANGER_RAFT_STATE_RESET";
 
 /// An embedded node's directory.
@@ -93,7 +92,7 @@ impl Membership {
         self.dir.join(MEMBER_FILE).exists()
     }
 
-    /// Whether the node starts as a member. One that has lost its Raft log must join again.
+    /// Whether the node is still a member at this start. A former member that has lost its Raft log is not, and must join again.
     pub fn is_still_member(&self) -> bool {
         let has_log = fs::read_dir(self.dir.join(LOG_DIR)).is_ok_and(|mut files| files.next().is_some());
         self.was_member() && has_log && !std::env::var(RESET_VARIABLE).is_ok_and(|reset| reset == "true")

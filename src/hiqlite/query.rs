@@ -1,10 +1,10 @@
-//! Reads the store's revision (its head), one session and some spans of keys. All are read in one SQL
+//! Reads the store's current revision (its head), one client session and some key ranges (spans). All are read in one SQL
 //! statement, so they are consistent with each other.
 //!
 //! # Invariants
-//! A span returns at most the rows and bytes that were asked for, plus one row that shows whether more keys
-//! follow. SQLite allows at most 500 selects in one statement, which is enough for the three lists of a
-//! transaction: its comparisons and its two branches.
+//! The query returns at most the requested rows and bytes of a span, plus one row that shows whether more keys follow. SQLite
+//! allows at most 500 selects in one statement, which is enough for the three lists of a transaction: its comparisons and its
+//! two branches.
 
 use aspen_model::next_key;
 use std::ops::Bound;
@@ -17,8 +17,8 @@ use uuid::Uuid;
 /// Most selects that SQLite takes in one statement.
 const SELECTS_MAX_COUNT: usize = 500;
 
-// A statement has one select for each element of a transaction's three lists, one for the head, and one for
-// the session.
+// A statement has one `SELECT` for each comparison of a transaction and for each operation of its two branches. It has two more,
+// for the store's revision and for the session.
 const _: () = assert!(3 * limits::TXN_OPS_MAX_COUNT + 2 <= SELECTS_MAX_COUNT);
 
 const HEAD: i64 = 0;
@@ -46,9 +46,9 @@ pub(super) struct Wanted {
 pub(super) struct Found {
     /// The span's first keys in order, as many as fit the limits.
     pub rows: Vec<KeyValue>,
-    /// The span of which `rows` holds every key. It is shorter than the requested span if not all rows fit.
+    /// The key range that `rows` covers completely. It is shorter than the requested range if not all rows fit the limits.
     pub covered: Span,
-    /// Whether the span that was asked for may hold more.
+    /// Whether the requested span may hold more keys than `rows` has.
     pub more: bool,
 }
 
@@ -101,7 +101,7 @@ impl Span {
     }
 }
 
-/// Builds the SQL statement that reads the head, the session and the wanted spans.
+/// Builds the SQL statement that reads the store's revision, the session and the `wanted` key ranges.
 pub(super) fn statement(session: Option<Uuid>, wanted: &[Wanted]) -> (String, Params) {
     let mut params = Params::new();
     let mut sql = format!(
@@ -160,8 +160,8 @@ impl TryFrom<&mut Row<'_>> for Line {
     }
 }
 
-/// Groups the result's rows into head, session and spans. Returns `None` if the head is missing, which means
-/// that the tables have not been created yet.
+/// Splits the result's rows into the store's revision, the session and the key ranges. Returns `None` if the revision's row is
+/// missing, which means that the tables have not been created yet.
 pub(super) fn gather(wanted: &[Wanted], lines: Vec<Line>) -> Option<Seen> {
     let mut head = None;
     let mut session = None;

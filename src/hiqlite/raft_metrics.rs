@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use aspen_model::{BackendAddresses, Member, MembershipChanged, NodeId, Role};
 use serde::Deserialize;
 
-/// If a majority has not answered a leader for this long, it no longer counts as the leader. This is the
-/// longest election timeout of a Hiqlite cluster that Aspen does not run itself.
+/// A leader that no majority has answered for this long no longer counts as the leader. The value is the longest election
+/// timeout of an external Hiqlite cluster, which Aspen uses as a client.
 pub const QUORUM_LOST_AFTER_MS: u64 = 3_000;
 
 /// One Hiqlite node's view of its cluster.

@@ -1,28 +1,28 @@
 //! The SQL tables, and the triggers that apply the steps of a write.
 //!
-//! A write is one `INSERT` of its steps into the view `aspen_steps`, whose triggers run them in order.
-//! One statement can both carry conditions and return the revision that it was applied at, which a
-//! transaction of several statements cannot: Hiqlite returns nothing but counts for it.
+//! A write is a list of steps, such as puts and deletes. One `INSERT` puts them into the view `aspen_steps`, whose triggers run
+//! them in order. A single statement is used because it can both carry conditions and return the revision at which it was
+//! applied. For a transaction of several statements, Hiqlite returns only row counts.
 //!
-//! The names of tables and columns must stay stable: users query them with SQL, and they are stored on disk.
-//! Reading the tables is safe. Changing them directly, and not through the view, would not advance the
-//! revision.
+//! The names of tables and columns must stay stable: users query them with SQL, and they are stored on disk. Reading the tables
+//! is safe. Changing them directly, and not through the view, would not advance the revision.
 //!
 //! # Invariants
-//! The session trigger forgets the least recently used sessions once there are more than
-//! [`SESSIONS_MAX_COUNT`] of them, or their replies are larger than [`SESSION_REPLIES_MAX_BYTES`]. It frees a
-//! tenth of the limit at a time, because finding these sessions scans the whole table.
+//! The session trigger forgets the least recently used sessions once there are more than [`SESSIONS_MAX_COUNT`] of them, or
+//! their replies are larger than [`SESSION_REPLIES_MAX_BYTES`]. It frees a tenth of the limit at a time, because finding these
+//! sessions scans the whole table.
 
 use aspen_model::limits::{SESSION_REPLIES_MAX_BYTES, SESSIONS_MAX_COUNT};
 
-/// Sets `key` to `operand`, with the lease `number`. The numbers of this step and the following ones must
-/// stay stable.
+/// The step that sets `key` to `operand`, with the lease ID `number`. These three names are columns of the view `aspen_steps`.
+/// The values of all `STEP_` constants must stay stable.
 pub(super) const STEP_PUT: i64 = 1;
 /// Deletes the keys from `key` up to but excluding `operand`.
 pub(super) const STEP_DELETE: i64 = 2;
 /// Deletes `key` and all keys after it.
 pub(super) const STEP_DELETE_FROM: i64 = 3;
-/// Stores `operand` as the reply to the write with the sequence number `number` in the session `key`.
+/// The step that stores a write's reply in its session. `key` is the session's ID, `number` is the write's sequence number, and
+/// `operand` is the reply.
 pub(super) const STEP_SESSION: i64 = 4;
 
 /// Maximum number of sessions that remain after the trigger has forgotten the oldest ones.

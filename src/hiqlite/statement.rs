@@ -24,8 +24,9 @@ pub(super) struct Guard {
 }
 
 impl Guard {
-    /// Makes the guard for the rows that were read. The span is unchanged if it holds the same number of keys
-    /// and has the same highest `mod_revision`: a put raises that revision, and a delete lowers the number.
+    /// Builds the condition that the key range in `found` has not changed since it was read. It compares the number of keys and
+    /// their highest `mod_revision`. That is enough, because a put raises the highest revision, and a delete lowers the number
+    /// of keys.
     pub fn of(found: &Found) -> Self {
         let newest = found.rows.iter().map(|row| row.mod_revision).max().unwrap_or(0);
         Self { span: found.covered.clone(), count: found.rows.len(), newest }

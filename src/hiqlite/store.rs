@@ -39,8 +39,8 @@ impl HiqliteStore {
         let deadline = deadline();
         let blind = evaluate::blind(txn);
         let mut query_first = blind.is_none();
-        // This holds the deadline once an attempt has had an unknown outcome. From then on, any error is
-        // reported as an unknown outcome.
+        // Set to the write's deadline once an attempt has had an unknown outcome. From then on, any error is reported as an
+        // unknown outcome, because that attempt may have been applied.
         let mut in_doubt = None;
         loop {
             let prepared = match (&blind, query_first) {
@@ -208,7 +208,7 @@ fn doubt(in_doubt: Option<Instant>, error: KvError) -> KvError {
     in_doubt.map_or(error, unknown)
 }
 
-/// Extracts the outcome of a single put or delete from the transaction in which it was run.
+/// A single put or delete is run as a transaction with one operation. This extracts that operation's outcome from the transaction's.
 fn alone(outcome: Option<ReplyOutcome>) -> Option<ReplyOutcome> {
     let Some(ReplyOutcome::Txn(txn)) = outcome else { return outcome };
     match txn.responses.into_iter().next()?.response? {
