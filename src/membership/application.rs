@@ -11,11 +11,13 @@ use aspen_store::types::{LogId, TypeConfig};
 use openraft::alias::LeaderIdOf;
 use serde::{Deserialize, Serialize};
 
-/// How long a machine may take to join after the leader has assigned it a node ID, or has removed its old ID at its request. The
-/// permission must expire, because no command can bar a key that is not a member's.
+/// How long a machine may take to join. The time starts when the leader assigns it a node ID, or removes its old ID at its
+/// request. The permission to join must expire, because an operator has no command to ban a machine's key while the machine is
+/// not a member.
 pub const RETURNS_WITHIN_MS: u64 = 24 * 60 * 60 * 1_000;
 
-/// Whether a healing machine rejoins as a voter, or `None` unless it has asked for its removal within `RETURNS_WITHIN_MS`.
+/// For a machine that has had its old ID removed in order to rejoin under a new one, returns whether it rejoins as a voter.
+/// Returns `None` if it has not asked for that removal within the last `RETURNS_WITHIN_MS`.
 pub fn returns_to_vote(machine: &Machine, now_ms: u64) -> Option<bool> {
     let is_recent = now_ms.saturating_sub(*machine.healed_at_ms.last()?) < RETURNS_WITHIN_MS;
     machine.returns_to_vote.filter(|_| is_recent)
@@ -30,17 +32,19 @@ pub enum Cause {
     Corrupt,
     /// Its data directory is outdated: it has no record of a process start, a vote or a committed entry that members have seen.
     RolledBack,
-    /// Its data directory belongs to another key.
+    /// Its data directory was written by a node with a different node key.
     NewKey,
-    /// It hears no leader, so its ID may have been removed.
+    /// It receives no messages from a leader, so its ID may have been removed from the cluster.
     NoLeader,
-    /// A member still hears another process under its ID. It needs no new ID, and only asks whether it is a copy. Releases
-    /// before 0.1.5 cannot read this, and do not answer.
+    /// A member is still in contact with another process that uses this machine's node ID. The machine needs no new ID, and only
+    /// asks whether it runs on a copy of that process's data directory. Releases before 0.1.5 cannot decode this variant, and do
+    /// not answer.
     Disputed,
 }
 
 impl Cause {
-    /// Whether the machine has data under its own key. Only such a machine is refused as a copy.
+    /// Whether a machine with this cause could be a copy of another node. That requires a data directory that was written under
+    /// the machine's own key. Only such a machine is ever refused as a copy.
     pub(crate) fn may_be_copy(self) -> bool {
         matches!(self, Self::Corrupt | Self::RolledBack | Self::NoLeader | Self::Disputed)
     }
@@ -69,7 +73,8 @@ pub struct Held {
 }
 
 impl Held {
-    /// Marks the machine as holding writes that its cluster lacks. The index becomes `u64::MAX`, which no leader of any release has.
+    /// Marks the machine as diverged: it holds writes that its cluster lacks. To signal that, the committed index is set to
+    /// `u64::MAX`, so that a leader of any release finds the entry missing from its own log.
     #[must_use]
     pub fn diverged(self) -> Self {
         let unknown = LeaderIdOf::<TypeConfig> { term: 0, node_id: NodeId(0) };
@@ -87,9 +92,10 @@ pub struct Application {
     pub cause: Cause,
     /// What the machine can still read in its data directory.
     pub held: Held,
-    /// The random ID of the applying process, if it still runs under the old node ID and a member refuses it as rolled back or a copy.
+    /// The random ID of the process that sends this request. It is set only if the process still runs under the old node ID, and
+    /// a member refuses it because its data directory was rolled back or copied.
     pub refused_boot: Option<u64>,
-    /// Whether its setting `healing` is off.
+    /// Whether the machine's setting `healing` is off, so that it must not rejoin automatically after it has lost its data.
     pub forbids_healing: bool,
 }
 
@@ -98,12 +104,16 @@ pub struct Application {
 pub struct ApplyCall {
     /// The machine's request for a new node ID.
     pub application: Application,
-    /// The hash of a random secret of the machine. If the machine is admitted by its key, that secret becomes its join ticket.
+    /// The hash of a random secret that the machine has generated. If the cluster admits the machine because of its key, the
+    /// machine then uses that secret as its join ticket.
     pub own_secret: SecretHash,
     /// The hash of the secret of the machine's join ticket, if it has one.
     pub ticket: Option<SecretHash>,
-    /// The running hash at the machine's last committed entry, if it can read its state. Release 0.1.3 sends none.
-    /// A running node that applies as diverged sends the hash at the end of its log instead, which release 0.1.4 ignores.
+    /// The machine's last committed entry, with the hash of its log up to that entry. It is `None` if the machine cannot read
+    /// its state, or runs release 0.1.3.
+    ///
+    /// A running node that reports writes which its cluster lacks sends the last entry of its log instead. Release 0.1.4 ignores
+    /// that entry.
     #[serde(default)]
     pub position: Option<Position>,
 }
@@ -115,8 +125,8 @@ impl ApplyCall {
         Some(self.position.filter(|position| position.log_id == log_id).unwrap_or(log_id.into()))
     }
 
-    /// The last log entry, with the hash of the log up to it, of a running node that reports writes which its cluster may lack. It is
-    /// `None` for a machine that cannot start Raft, which may not know all its entries.
+    /// If a running node reports writes that its cluster may lack, returns its last log entry, with the hash of the log up to
+    /// that entry. Returns `None` for a machine that cannot start Raft, because such a machine may not know all its entries.
     pub fn whole_history(&self) -> Option<Position> {
         let Application { cause, held, .. } = self.application;
         let runs = matches!(cause, Cause::NoLeader | Cause::RolledBack | Cause::Disputed);
@@ -127,7 +137,8 @@ impl ApplyCall {
 /// The leader's answer to a machine's request for a new node ID.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Decision {
-    /// The removal of any old ID is committed. The machine sets its files aside, and joins like any node with a ticket.
+    /// The machine gets a new ID, and the removal of any old ID is committed. The machine moves its old files to `set-aside/`,
+    /// and then joins like any node with a ticket.
     Admitted {
         /// Its new ID.
         node_id: NodeId,
@@ -136,9 +147,10 @@ pub enum Decision {
     },
     /// The machine is a member, and needs no new ID.
     Member,
-    /// An operator has removed its key, which had this ID.
+    /// An operator has removed the machine, so its key is refused. The value is the node ID that it had.
     Barred(NodeId),
-    /// Neither the voters' configured member lists nor a ticket admit the machine. If it was a member, it had this ID.
+    /// The machine is not in the voters' configured member lists, and has no ticket that admits it. The value is its former node
+    /// ID, if it was a member.
     NotDeclared(Option<NodeId>),
     /// The machine cannot be admitted yet, and applies again.
     Wait {
@@ -147,15 +159,17 @@ pub enum Decision {
         /// What an operator can do.
         action: String,
     },
-    /// It holds committed writes that the cluster lacks.
+    /// The machine holds committed writes that the cluster lacks.
     Diverged,
-    /// It has applied as diverged, but the leader has committed every entry of its log.
+    /// The machine has reported that it holds writes which the cluster lacks. But the leader has committed every entry of the
+    /// machine's log, so nothing is missing.
     SameHistory,
-    /// Another process has answered under its ID since it applied. Releases before 0.1.5 cannot read this, and apply again.
+    /// The machine is a copy of a running node: another process has answered under its ID since it sent its request. Releases
+    /// before 0.1.5 cannot decode this variant, and send their request again.
     Copy,
 }
 
-/// What a node answers to a machine that applies. Variants are only added at the end.
+/// A node's answer to a machine that asks for a new node ID. Variants are only added at the end.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Answer {
     /// The answering node takes part in no cluster.

@@ -1,7 +1,10 @@
 //! The machine's side of membership: how it gets a node ID, becomes a member, and returns after it has lost its data.
 //!
-//! A driver passes each [`Event`] to [`Entry::step`], and carries out the [`Action`]s in order. It completes those without an
-//! answer before the next one. The others run side by side, and each ends with one event.
+//! This is a state machine without I/O. A driver passes each [`Event`] to [`Entry::step`], and carries out the returned
+//! [`Action`]s in order. If an action has no answer, the driver completes it before starting the next action. Actions that have
+//! an answer run concurrently, and each ends with one event.
+//!
+//! Each line below shows the event that begins a phase, the states and final actions of that phase, and its file:
 //!
 //! ```text
 //! Booted   examining -> Open | applying -> Restart                          (repair.rs)
@@ -10,9 +13,9 @@
 //! ```
 //!
 //! # Invariants
-//! - No file is set aside before the cluster has committed the removal of the old ID.
-//! - A directory that knows its cluster applies to no other one.
-//! - Nothing here holds a secret, or changes the membership: the leader's reconciler does that.
+//! - The old data files are not moved away before the cluster has committed the removal of the old ID.
+//! - A machine whose data directory records a cluster ID asks no other cluster for a node ID.
+//! - Nothing here holds a secret or changes the membership. The leader's reconciler makes the membership changes.
 
 mod action;
 mod applicant;
@@ -42,7 +45,7 @@ pub use self::repair::has_new_key;
 use self::running::Running;
 use crate::bootstrap::by_name::Affiliation;
 
-/// The text between a status sentence and the name of the state.
+/// The text that separates a status message from the state's name, which is appended to it.
 pub const STATE_LABEL: &str = " (state: ";
 
 /// A machine's progress towards being a member.
@@ -94,7 +97,7 @@ pub struct Entry {
     phase: Phase,
 }
 
-/// How far the start of the process has got. The `Event` of the same name begins each phase, even if earlier phases were skipped.
+/// The phase of the process's startup. Each phase begins with the `Event` of the same name, even if earlier phases were skipped.
 enum Phase {
     Idle,
     Booted(Box<Repair>),
@@ -115,7 +118,7 @@ struct Context {
 }
 
 impl Entry {
-    /// `next_incarnation` is a random number: the incarnation that a new data directory gets.
+    /// Creates the state machine. `next_incarnation` is a random number that will identify the machine's next data directory.
     pub fn new(settings: Settings, next_incarnation: u64) -> Self {
         let now = Duration::ZERO;
         let state = State::Examining;
@@ -135,7 +138,8 @@ impl Entry {
         self.cx.state
     }
 
-    /// Whether this node, which has no ID yet, may bootstrap, as it reports to nodes that poll its host name. `None` rejects them.
+    /// Returns the answer to nodes that poll this node's host name while it has no ID. The answer says whether this node may
+    /// bootstrap a cluster. `None` means that their polls are rejected.
     pub fn affiliation(&self) -> Option<Affiliation> {
         match &self.phase {
             Phase::Opened(newcomer) => newcomer.affiliation(&self.cx),
@@ -175,7 +179,8 @@ impl Context {
         self.act(Action::Log(level, sentence));
     }
 
-    /// Shows a status, and logs it if it is new.
+    /// Shows `sentence`, the reason why the node waits, in its status and its log. Does nothing if the reason is the same as the
+    /// last one.
     fn wait(&mut self, sentence: String) {
         if self.last_logged_reason != sentence {
             self.last_logged_reason.clone_from(&sentence);

@@ -1,18 +1,18 @@
-//! The nodes that this one knows, and which keys it admits.
+//! The nodes that this node knows, and which keys it admits.
 //!
-//! A node is admitted if an operator declared it (`--peer`, `POST /peers`) or if it is a member. The members are those
-//! of this node's log, those of a newer membership that a member has reported, and those of a membership that this node
-//! has signed and lost.
+//! A node is admitted if an operator declared it (`--peer`, `POST /peers`) or if it is a member. The members come from three
+//! sources: this node's log, a newer membership that a member has reported, and a membership that this node once signed but that
+//! its log lacks.
 //!
-//! A process begins with [`KnownNodes::restore`], applies the setting `peers` with [`KnownNodes::apply_list`] at its
-//! start and at each reload, and then follows its log with [`KnownNodes::set_members`] and its state with
+//! A process begins with [`KnownNodes::restore`], applies the setting `peers` with [`KnownNodes::apply_list`] at its start and
+//! at each reload, and then follows its log with [`KnownNodes::set_members`] and its state with
 //! [`KnownNodes::set_former_members`].
 //!
 //! # Invariants
 //! - A key that is neither declared nor a member's is never admitted.
-//! - A removed member is forgotten as a declared peer too. It stays out if it is in the settings of a node that restarts
-//!   or joins later, because the replicated state records who was removed. Only a declaration at runtime admits it
-//!   again, until the node's next start.
+//! - A removed member is forgotten as a declared peer too. It stays out if it is in the settings of a node that restarts or
+//!   joins later, because the replicated state records who was removed. Only a declaration at runtime admits it again, until the
+//!   node's next start.
 //! - At most `PEERS_MAX_COUNT` past members are remembered. The one that left first is forgotten first.
 
 mod error;
@@ -38,21 +38,24 @@ use crate::members::Members;
 pub struct KnownNodes {
     own: (NodeId, PublicKey),
     declared: BTreeMap<NodeId, NodeInfo>,
-    /// The declared keys that the settings name.
+    /// The keys that were declared in the setting `peers`, and not at runtime.
     configured: BTreeSet<PublicKey>,
-    /// The keys that the settings declare as members. They may apply for an ID, whichever one their entries have.
+    /// The keys that the settings declare as members. Their machines may ask the cluster for a node ID, whatever ID their
+    /// entries in `peers` name.
     listed: BTreeSet<PublicKey>,
     /// The membership in this node's log.
     members: Members,
     /// The membership that another member has reported, if it is newer than the one in this node's log.
     vouched: Members,
-    /// A membership that this node has signed and its history lacks, or a newer one that its members have reported.
+    /// A membership that this node once signed but that its log lacks, as after a rollback. A newer membership that one of those
+    /// members reports replaces it.
     lost: Members,
-    /// Keys that an earlier report admitted and a newer one does not. The next membership in the log disconnects them.
+    /// Keys that were admitted only through a reported membership, and that a newer report omits. They are disconnected when the
+    /// log's membership is next set.
     lapsed: BTreeSet<PublicKey>,
     /// All keys that this node has known as members, so that a removed one stays out. The one that left first comes first.
     past_members: Vec<PublicKey>,
-    /// The removed members, as the state last reported them. It is absent until the state has a cluster.
+    /// The keys of removed members, as last read from the replicated state. It is `None` until the state has a cluster.
     former: Option<BTreeSet<PublicKey>>,
     /// Whether the state had applied the membership in `members` when it reported the removed members in `former`.
     is_former_current: bool,
@@ -123,7 +126,8 @@ impl KnownNodes {
         self.declared.remove(&node_id);
     }
 
-    /// The key of a declared node that is neither a member nor in the settings, so that [`Self::forget`] keeps it out.
+    /// Returns the key of a declared node if [`Self::forget`] would keep that node out, because it is neither a member nor in
+    /// the settings.
     pub fn removable(&self, node_id: NodeId) -> Option<PublicKey> {
         let key = self.declared.get(&node_id)?.public_key;
         (!self.is_member(&key) && !self.configured.contains(&key)).then_some(key)
@@ -137,7 +141,8 @@ impl KnownNodes {
         self.declared.extract_if(.., is_in_the_way).map(|(_, info)| info.public_key).collect()
     }
 
-    /// Follows the membership in this node's log.
+    /// Updates the known members to the membership in this node's log. Returns the keys and the entries of `peers` that this
+    /// makes invalid.
     pub fn set_members(&mut self, mut members: Members) -> Dismissed {
         let is_member = members.nodes.remove(&self.own.0).is_some_and(|own| own.public_key == self.own.1);
         let mut before = self.keys_of_members();
@@ -155,7 +160,8 @@ impl KnownNodes {
         let mut dismissed = self.undeclare(before.difference(&after).copied().collect());
         self.remember_members(&Vec::from_iter(after));
         dismissed.keys.extend(self.replace_lost(Members::default()));
-        // A new node first replays memberships from before its time, and its declared peers are newer than those.
+        // Only a membership that includes this node overrides declared peers. A new node first replays older memberships, and
+        // its declarations are newer than those.
         if is_member {
             self.undeclare_contradictions(&mut dismissed);
         }
@@ -180,8 +186,8 @@ impl KnownNodes {
         self.undeclare(declared.filter(|key| new.contains(key)).collect())
     }
 
-    /// Takes the membership that a member has reported, and returns whether it is newer than all that was known. A node
-    /// that knows of no cluster believes its declared peers too, because it has no other source.
+    /// Adopts the membership that the member `by` has reported, if it is newer than all known ones, and returns whether it did.
+    /// A node that knows of no cluster also accepts reports from its declared peers, because it has no other source.
     pub fn vouched(&mut self, by: NodeId, members: Members) -> bool {
         self.info(by).map(|info| info.public_key).is_some_and(|key| self.vouched_by_key(&key, members))
     }
@@ -208,10 +214,12 @@ impl KnownNodes {
         true
     }
 
-    /// Notes that `key` still runs as `node_id`. If this node's log agrees, a reported membership that gives it another ID is dropped.
+    /// Records that the node with `key` still runs as `node_id`. If this node's log agrees, a reported membership that gives the
+    /// key another ID is dropped.
     ///
-    /// Such a report may come from nodes on copied data directories, as in a test of a restore, and would keep an intact member out for
-    /// ever. A true report comes again, because a refused node shows the memberships that members have signed for it.
+    /// Such a report may come from nodes on copied data directories, as in a test of a restore, and would keep an intact member
+    /// out permanently. If the report was true, it arrives again, because a refused node presents the memberships that members
+    /// have signed for it.
     pub fn note_running(&mut self, node_id: NodeId, key: &PublicKey) {
         if id_among([&self.members.nodes], key) == Some(node_id) && self.admitted(key) != Some(node_id) {
             self.lapsed.extend(std::mem::take(&mut self.vouched).keys());
@@ -249,7 +257,7 @@ impl KnownNodes {
         self.members().into_iter().chain(self.declared.keys().copied()).collect()
     }
 
-    /// The members, by this node's log or by a report.
+    /// The IDs of the other members, according to this node's log or to a membership that a peer has reported.
     pub fn members(&self) -> BTreeSet<NodeId> {
         [&self.members, &self.vouched, &self.lost]
             .into_iter()
@@ -306,8 +314,8 @@ impl KnownNodes {
         Ok(())
     }
 
-    /// Adds keys to the past members, as the newest ones. Those that the log does not have as members lose their
-    /// declarations at the next [`Self::set_members`].
+    /// Appends `keys` to `past_members` as its newest entries. A key that is not a member's in the log stops being a declared
+    /// peer at the next [`Self::set_members`].
     pub fn remember_members(&mut self, keys: &[PublicKey]) {
         self.past_members.retain(|known| !keys.contains(known));
         self.past_members.extend(keys);
@@ -340,7 +348,8 @@ impl KnownNodes {
         }
     }
 
-    /// Whether `peers` ties the key to one ID, so that the operator must correct an outdated entry.
+    /// Whether `peers` has this key as a plain peer with a fixed node ID, and not as a declared member, whose ID may change. The
+    /// operator must correct such an entry if it becomes outdated.
     fn is_fixed_entry(&self, key: &PublicKey) -> bool {
         self.configured.contains(key) && !self.listed.contains(key)
     }

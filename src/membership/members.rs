@@ -1,4 +1,4 @@
-//! The membership as nodes tell it to each other, and its quorums.
+//! The membership in the form that nodes send to each other, and the test for a quorum.
 
 use std::collections::BTreeMap;
 

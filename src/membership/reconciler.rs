@@ -1,6 +1,7 @@
-//! The leader's side: the next step towards the declared membership, and the answer to a machine that applies (ADR 0056).
+//! The reconciler, which runs on the leader. It chooses the next step towards the declared membership, and answers machines that
+//! ask for a node ID (ADR 0056).
 //!
-//! Both follow from one [`view::View`] alone, so a new leader continues where the last one stopped.
+//! Both decisions follow from one [`view::View`] alone, so a new leader continues where the last one stopped.
 
 pub mod contacts;
 mod lists;

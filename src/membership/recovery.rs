@@ -1,10 +1,11 @@
 //! Keeps `aspen-node recover` from leaving two clusters that both acknowledge writes.
 //!
-//! The recovered node and the old members exchange [`notices`]. Each old member then decides whether to stop (`decision`), and
-//! stores that in its [`record`]. [`watch`] is the state machine around these.
+//! A recovery turns one member into a new cluster. The recovered node and the old members exchange [`notices`] about it. Each
+//! old member then decides whether to stop (`decision`), and stores that in its [`record`]. [`watch`] is the state machine that
+//! drives these steps.
 //!
 //! # Invariants
-//! - Only a member's key can stop a node, or make it serve again.
+//! - Only a notice from a member's key can stop a node, or make it serve again.
 //! - A stopped node changes none of its data.
 
 mod decision;

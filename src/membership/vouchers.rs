@@ -1,16 +1,16 @@
-//! Lets a member prove its membership to one that was away when it joined, without a third member.
+//! Lets a member prove its membership, without a third member, to a member that was down when it joined.
 //!
-//! Gossip needs a running member that both know. So each node keeps a voucher from every member: that member's answer to
-//! gossip, signed in advance. It also keeps their vouchers, which lead back to members that it has never met. It shows them
-//! all to a member that rejects it.
+//! Gossip needs a running member that both know. So each node keeps a voucher from every member: the membership as that member
+//! knows it, signed in advance. A node also keeps the vouchers that those members hold, which lead back to members that it has
+//! never met. It presents all of them to a member that rejects it.
 //!
 //! The caller passes in the functions that sign and verify.
 //!
 //! # Invariants
-//! - Another node's voucher counts only if its signer is a member here, and its membership includes this node and is newer
-//!   than the one that is known. So it cannot bring back a node whose removal is known, or that left before this one joined.
-//! - This node's own voucher counts only if its history lacks that membership. Neither it nor the chain that follows from
-//!   it admits a node that was removed in this history.
+//! - Another node's voucher counts only if this node knows its signer as a member, and its membership includes this node and is
+//!   newer than the known one. So it cannot bring back a node whose removal is known, or that left before this node joined.
+//! - A voucher that this node signed itself counts only if its history lacks that membership. Neither that voucher nor the ones
+//!   that build on it admit a node that was removed in this history.
 //! - A node keeps at most [`VOUCHERS_MAX_BYTES`], and the first wrong signature of a caller ends the check.
 
 #[cfg(test)]
@@ -26,7 +26,8 @@ use aspen_store::types::LogId;
 use crate::known::KnownNodes;
 use crate::members::Members;
 
-/// The most vouchers (signed memberships) that a node keeps. The oldest go first: only a member that missed as many joins needs them.
+/// The maximum number of vouchers (signed memberships) that a node keeps. The oldest are dropped first: only a member that has
+/// missed this many joins needs them.
 const VOUCHERS_MAX_COUNT: usize = 32;
 
 /// The largest total size of the kept vouchers. It is enough for vouchers that name 25 members each.
@@ -35,13 +36,13 @@ pub const VOUCHERS_MAX_BYTES: u64 = 32 * 1024;
 /// Sets these signatures apart from all others by the same key. Must stay stable.
 const CONTEXT: &str = "aspen voucher 1";
 
-/// Whether a signature, the third argument, is that of a key's owner for a message.
+/// A function that checks a signature. Its arguments are the signer's public key, the message and the signature.
 pub type Verify = fn(&PublicKey, &[u8], &[u8]) -> bool;
 
 /// The vouchers that a running node has collected: memberships that members have signed, with which it proves that it is a member.
 #[derive(Debug, Default)]
 pub struct Collection {
-    /// The newest membership that each member has signed, also if its voucher did not fit.
+    /// The log ID of the newest membership that each member has signed, even if that voucher was dropped to stay within the limits.
     signed: BTreeMap<PublicKey, LogId>,
     kept: Vec<Voucher>,
 }
@@ -49,7 +50,8 @@ pub struct Collection {
 impl Collection {
     /// Adds the stored vouchers at a start, or those that members have answered with.
     pub fn add(&mut self, received: Vec<Voucher>, cluster_id: Option<ClusterId>, verify: Verify) {
-        // `recover` of an earlier release keeps the vouchers of the lost cluster.
+        // Vouchers of another cluster are dropped. `recover` of an earlier release leaves those of the lost cluster in the data
+        // directory.
         let is_valid = |voucher: &Voucher| cluster_id.is_some_and(|id| is_genuine(id, voucher, verify));
         for voucher in received {
             if self.signed.get(&voucher.signer) < Some(&voucher.log_id) && is_valid(&voucher) {
@@ -65,8 +67,8 @@ impl Collection {
         &self.kept
     }
 
-    /// The members to ask, because they have not signed the membership in this node's log. `connected` returns the highest
-    /// version that a member supports, if there is a connection to it.
+    /// The members to ask for a voucher, because they have not signed the membership in this node's log. `connected` returns the
+    /// highest cluster version that a member supports, if there is a connection to it.
     pub fn due(
         &self,
         logged: &Members,
@@ -80,7 +82,8 @@ impl Collection {
     }
 }
 
-/// The answer to a member: the voucher of the node `own` for the membership in its log, and those that it keeps.
+/// Answers a member's request for vouchers. Returns a new voucher, in which this node (`own`) signs the membership in its log,
+/// followed by the `kept` ones.
 pub fn issue(
     own: (NodeId, PublicKey),
     cluster_id: Option<ClusterId>,
@@ -96,7 +99,8 @@ pub fn issue(
     [voucher].into_iter().chain(kept).collect()
 }
 
-/// The voucher among a caller's that the node `own` has signed itself, if it is genuine.
+/// Finds the voucher that this node (`own`) has signed itself among those that a caller has `shown`. Returns it if its signature
+/// is valid.
 pub fn own_among(
     own: (NodeId, PublicKey),
     cluster_id: ClusterId,
@@ -118,12 +122,14 @@ pub enum Logged {
     Nothing,
 }
 
-/// Whether this node's history lacks the entry of a voucher, judging by what its log has at that index.
+/// Whether this node's history lacks the membership entry that `voucher` names. `logged` is what this node's log has at that
+/// entry's index.
 pub fn history_lacks(known: &KnownNodes, voucher: &Voucher, logged: Logged) -> bool {
     match logged {
         Logged::Nothing => true,
         Logged::Entry(log_id) if log_id != voucher.log_id => true,
-        // A rolled-back leader can write another entry under the same ID.
+        // A matching log ID is not enough, because a rolled-back leader can write a different entry under the same ID. So the
+        // members are checked too.
         Logged::Entry(_) | Logged::Purged => voucher
             .members
             .values()
@@ -131,10 +137,10 @@ pub fn history_lacks(known: &KnownNodes, voucher: &Voucher, logged: Logged) -> b
     }
 }
 
-/// Admits the nodes that a caller's vouchers prove to be members. Returns the signers whose vouchers counted, which may
-/// include this node.
+/// Admits the nodes that a caller's vouchers prove to be members. Returns the signers whose vouchers counted, which may include
+/// this node.
 ///
-/// `lost` is the result of [`own_among`], if this node's history lacks that entry.
+/// `lost` is the voucher that [`own_among`] returned, if this node's history lacks its membership.
 pub fn accept(
     known: &mut KnownNodes,
     cluster_id: ClusterId,
@@ -147,7 +153,7 @@ pub fn accept(
     if lost.is_some_and(|voucher| known.admit_lost(members_of(voucher))) {
         believed.push(own_id);
     }
-    // An older voucher may introduce the signer of a newer one.
+    // The oldest voucher goes first, because it may prove that the signer of a newer voucher is a member.
     for voucher in naming(own_id, shown).into_iter().rev() {
         let is_of_use = known.would_believe(&voucher.signer, Some(voucher.log_id));
         let Some(signer) = known.admitted(&voucher.signer).filter(|_| is_of_use) else { continue };
@@ -161,7 +167,7 @@ pub fn accept(
     believed
 }
 
-/// Whether the voucher's signer has signed it, in this cluster.
+/// Whether the voucher has a valid signature by its signer for the cluster `cluster_id`.
 fn is_genuine(cluster_id: ClusterId, voucher: &Voucher, verify: Verify) -> bool {
     verify(&voucher.signer, &statement(cluster_id, voucher), &voucher.signature)
 }

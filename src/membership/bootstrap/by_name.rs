@@ -16,7 +16,7 @@ pub enum Affiliation {
         /// The initial members, once it has stored them.
         founders: Option<Founders>,
     },
-    /// It has no log, and does not bootstrap a cluster by names.
+    /// It has no log, and will not bootstrap a cluster from the host names in `initial_cluster`.
     Manual,
     /// It has a log, or was admitted to a cluster.
     Member {
@@ -40,7 +40,7 @@ pub enum Reached {
     Failed(String),
 }
 
-/// A name, and the nodes that it leads to. There is at least one entry.
+/// A host name, and the result for each node that it leads to. The list has at least one entry.
 pub type Polled = (String, Vec<Reached>);
 
 /// What a node without a log does after it has polled all host names in `initial_cluster`.
@@ -48,7 +48,8 @@ pub type Polled = (String, Vec<Reached>);
 pub enum Decision {
     /// The node waits, for this reason.
     Wait(String),
-    /// Every name leads to a new node. They are the initial members, with IDs in the order of the names.
+    /// Every host name leads to a node without a log, so these nodes bootstrap a cluster. They get their IDs in the order of
+    /// their names. The values are this node's ID and the initial members.
     Bootstrap(NodeId, Roster),
     /// A cluster exists.
     Join(Existing),
@@ -84,7 +85,8 @@ pub fn decide(own_key: PublicKey, dialed_as: &BTreeSet<String>, poll: &[Polled])
     decided.unwrap_or_else(Decision::Wait)
 }
 
-/// The name of a node that has stored other initial members than these. It may still bootstrap with them.
+/// Returns the host name of a node that has stored a list of initial members other than `roster`. That node may still bootstrap
+/// a cluster with its own list.
 pub fn disagreeing<'p>(roster: &Roster, poll: &'p [Polled]) -> Option<&'p str> {
     let disagrees = |reached: &Reached| matches!(reached, Reached::Other(_, Affiliation::New { founders, .. }) if founders.is_some() && *founders != roster.founders());
     poll.iter().find(|(_, reached)| reached.iter().any(disagrees)).map(|(name, _)| name.as_str())
@@ -111,7 +113,9 @@ fn existing(cluster_id: ClusterId, own_name: &str, poll: &[Polled]) -> Existing 
     }
 }
 
-/// The one name that leads to this node. Behind NAT, a node may not reach itself under it.
+/// Finds this node's own host name, and fails unless there is exactly one. Behind NAT, a node may be unable to reach itself by
+/// its name. So a name that failed in the poll also counts if it is in `dialed_as`, the names by which others have reached this
+/// node.
 fn own_name<'p>(dialed_as: &BTreeSet<String>, poll: &'p [Polled]) -> Result<&'p str, String> {
     let is_own = |(name, reached): &&Polled| match reached[..] {
         [Reached::Own] => true,
@@ -130,7 +134,8 @@ fn own_name<'p>(dialed_as: &BTreeSet<String>, poll: &'p [Polled]) -> Result<&'p 
     }
 }
 
-/// One message for each host name, except `own_name`, that leads to several nodes or to none that knows the cluster secret.
+/// Returns one message for each host name, except `own_name`, that has a problem. Either the name leads to several nodes, or no
+/// node there has proved that it knows the cluster secret.
 fn problems(poll: &[Polled], own_name: Option<&str>) -> Vec<String> {
     let others = poll.iter().filter(|(name, _)| Some(name.as_str()) != own_name);
     let problem = |(name, reached): &Polled| match &reached[..] {

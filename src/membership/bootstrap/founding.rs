@@ -1,9 +1,9 @@
-//! What the initial members of a cluster send each other before it exists, and what follows from that.
+//! The messages that the initial members exchange to bootstrap a cluster, and the decisions that they make from them.
 //!
 //! # Invariants
-//! - A node without a log votes only in the cluster that it agreed to bootstrap. A node that lost its disk has agreed to
-//!   nothing, so it cannot elect a leader that lacks what was acknowledged.
-//! - A node agrees only if it has no log, and both sides name the same initial members.
+//! - A node without a log votes only in the cluster that it agreed to bootstrap. A node that lost its disk has also lost that
+//!   agreement, so it cannot help to elect a leader that lacks acknowledged writes.
+//! - A node agrees to a bootstrap only if it has no log, and it names the same initial members as the proposing node.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +28,7 @@ pub struct BootstrapView {
 /// Why a node does not agree to a bootstrap.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum BootstrapRefusal {
-    /// It has other initial members, or none.
+    /// The node is configured with different initial members than the caller, or with none.
     #[error("its settings name other initial members, or none")]
     OtherFounders,
     /// It has a log.
@@ -37,7 +37,7 @@ pub enum BootstrapRefusal {
     /// It belongs to another cluster.
     #[error("it belongs to cluster {0}")]
     OtherCluster(ClusterId),
-    /// It was started on another directory since it was asked.
+    /// The node was restarted on a different data directory after the caller asked for its `BootstrapView`.
     #[error("its data directory has changed")]
     OtherIncarnation,
     /// The caller is not the first initial member.
@@ -89,7 +89,8 @@ pub type Answers = BTreeMap<NodeId, Result<BootstrapView, String>>;
 pub enum Verdict {
     /// The cluster cannot be bootstrapped now, for this reason.
     Wait(String),
-    /// The cluster can be bootstrapped. It keeps any cluster ID that a node has already adopted for it.
+    /// The cluster can be bootstrapped. If an initial member has already adopted an ID for this cluster, the value is that ID,
+    /// and the bootstrap must use it.
     Ready(Option<ClusterId>),
 }
 
@@ -129,7 +130,8 @@ pub fn verdict(own: &BootstrapView, founders: &Founders, answers: &Answers) -> V
             return Verdict::Wait(format!("waiting for initial member {node_id}: {reason}"));
         }
     }
-    // Raft's metrics may not show the log yet right after a start, and `peers` may have been edited since the bootstrap.
+    // A node that has a log must not bootstrap again. It can still get here, because Raft's metrics may not show the log right
+    // after a start, and the setting `peers` may have been edited since the bootstrap.
     if own.has_log {
         return Verdict::Wait("this node already has a log; waiting for its leader".to_owned());
     }
@@ -137,7 +139,8 @@ pub fn verdict(own: &BootstrapView, founders: &Founders, answers: &Answers) -> V
     let mut taken = None;
     for view in views() {
         let Some(cluster_id) = view.cluster_id else { continue };
-        // A cluster ID that the node has not agreed to bootstrap comes from an existing cluster, which has connected to the node.
+        // If a node has a cluster ID that it has not agreed to bootstrap, it got the ID from an existing cluster that has
+        // connected to it. No new cluster may be bootstrapped then.
         if view.agreed != Some(cluster_id) || taken.is_some_and(|taken| taken != cluster_id) {
             return Verdict::Wait(format!(
                 "one of the nodes {founders} already belongs to cluster {cluster_id}: give it an empty data directory"

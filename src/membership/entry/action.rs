@@ -1,4 +1,4 @@
-//! What passes between the state machine and its driver.
+//! The events and actions that pass between the membership state machine and its driver, which does the I/O.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,13 +21,15 @@ pub enum Secret {
     Given,
     /// The secret of the ticket in the metadata.
     Stored,
-    /// The secret of the last ticket that a member has issued for this machine's name.
+    /// The secret of the last ticket that a member has issued for this machine's host name.
     Issued,
-    /// The random secret that goes with this machine's requests for a new ID, and becomes its ticket if its key admits it.
+    /// The random secret that this machine sends with its requests for a new node ID. If the cluster admits the machine because
+    /// of its key, this secret becomes its join ticket.
     Own,
 }
 
-/// A join ticket. The state machine knows only the name of its secret. It is stored as JSON, and must stay stable.
+/// A join ticket. In the state machine, `S` only refers to a secret whose bytes the driver holds. The ticket is stored as JSON,
+/// which must stay stable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ticket<S = Secret> {
     /// The cluster that the ticket lets a node join.
@@ -38,30 +40,31 @@ pub struct Ticket<S = Secret> {
     pub secret: S,
 }
 
-/// What the cluster has assigned to a machine that has applied. It is stored as JSON, and must stay stable.
+/// The new node ID and the ticket with which the cluster has admitted a machine. It is stored as JSON, which must stay stable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Admission<S = Secret> {
     /// Its new ID.
     pub node_id: NodeId,
-    /// The incarnation of its new data directory.
+    /// The random number that identifies its new data directory.
     pub incarnation: u64,
-    /// The redeemed ticket, with all members that the answer named.
+    /// The join ticket for the new ID. It lists all members that the leader's answer named.
     pub ticket: Ticket<S>,
     /// This machine's entry in `initial_cluster`.
     pub host: Option<String>,
-    /// Whether the directory holds the files of an earlier ID.
+    /// Whether the data directory still holds the files of the machine's earlier node ID.
     pub has_data: bool,
 }
 
 impl<S> Admission<S> {
-    /// Returns this admission with the secret in place of its name, or the reverse.
+    /// Returns this admission with another representation of its ticket's secret: the actual bytes in place of a `Secret`
+    /// reference, or the reverse.
     pub fn with_secret<T>(self, secret: T) -> Admission<T> {
         let Self { node_id, incarnation, ticket: Ticket { cluster_id, members, .. }, host, has_data } = self;
         Admission { node_id, incarnation, ticket: Ticket { cluster_id, members, secret }, host, has_data }
     }
 }
 
-/// An observation, or the answer to an action.
+/// An input to the state machine: something that the driver has observed, or the result of an `Action`.
 #[derive(Clone, Debug)]
 pub enum Event {
     /// The process has started. If the cluster had assigned it a new node ID before the restart, it has switched to that ID.
@@ -73,7 +76,7 @@ pub enum Event {
         /// Whether the last start has failed in a way that corruption may explain.
         has_failed: bool,
     },
-    /// Answers [`Action::Open`]. A node in memory begins with it.
+    /// Answers [`Action::Open`]. For a node that runs in memory, this is the first event.
     Opened {
         /// The metadata, if there is any.
         directory: Option<Directory>,
@@ -99,13 +102,14 @@ pub enum Event {
     Examined(Examination),
     /// Answers [`Action::Repair`], with whether the state was rebuilt.
     Repaired(bool),
-    /// Answers [`Action::Poll`], also with the names under which others have reached this node since the last poll.
+    /// Answers [`Action::Poll`]. The set holds the host names by which other nodes have reached this node since the last poll.
     Polled(Vec<Polled>, BTreeSet<String>),
     /// Answers [`Action::AskForTicket`]. An error says why no ticket was issued, and is printed right after the member's name.
     Issued(Result<(), String>),
     /// Answers [`Action::Join`], with the node's ID and the members.
     Joined(Result<(NodeId, Vec<Peer>), JoinError>),
-    /// Answers [`Action::Probe`], also with the markers in the data directory, or the reason why they cannot be read.
+    /// Answers [`Action::Probe`]. The second value lists the marker files that flag the data directory as diverged or as a copy,
+    /// or says why they cannot be read.
     Probed(Vec<Found>, Result<Markers, String>),
     /// Answers [`Action::Apply`].
     Answered(Option<Answer>),
@@ -122,8 +126,8 @@ pub enum Event {
     Agreed(Result<(), String>),
     /// Answers [`Action::Bootstrap`].
     Bootstrapped(Result<(), String>),
-    /// An [`Action::Store`] of a running node has failed, and the actions after it were dropped. Before the start, the
-    /// process exits instead.
+    /// An [`Action::Store`] has failed, and the actions after it were dropped. This event occurs only once Raft is running.
+    /// Before that, such a failure makes the process exit.
     NotStored(Record, String),
 }
 
@@ -140,7 +144,8 @@ pub enum Action {
     Repair,
     /// Asks the nodes at these host names whether they belong to a cluster or are ready to bootstrap one.
     Poll(Vec<String>),
-    /// Asks a member for a ticket, with the cluster secret. The driver keeps it as [`Secret::Issued`].
+    /// Asks a member for a join ticket, and authenticates with the cluster secret. The driver keeps the ticket's secret as
+    /// [`Secret::Issued`].
     AskForTicket {
         /// The key and the addresses of the member to ask.
         member: NodeInfo,
@@ -149,7 +154,8 @@ pub enum Action {
         /// The keys that members have recorded for this machine's host name.
         replaces: Vec<PublicKey>,
     },
-    /// Presents a join ticket to the members that it names: to get a node ID, or to be added to the membership if Raft runs.
+    /// Presents a join ticket to the members that the ticket lists. Before Raft has started, this asks for a node ID. Once Raft
+    /// is running, it asks to be added to the membership.
     Join(Ticket),
     /// Asks nodes which cluster they belong to, whether it has a leader, and whether it knows this machine's key.
     Probe(Probe),
@@ -170,21 +176,22 @@ pub enum Action {
     Bootstrap(Founding),
     /// Stores something durably. It has no answer unless it fails.
     Store(Record),
-    /// Replaces [`Secret::Own`]. It has no answer.
+    /// Generates a new random value for [`Secret::Own`]. It has no answer.
     RenewSecret,
-    /// Logs a sentence, with [`State::label`](super::State::label). It has no answer.
+    /// Logs a message, to which [`State::label`](super::State::label) appends the state's name. It has no answer.
     Log(Level, String),
-    /// Shows what the node waits for in its status. It has no answer.
+    /// Sets the node's status message, which says what the node waits for. It has no answer.
     Show(String),
     /// Shows the outcome of the last request for a new node ID in the status and the log of a running node. It has no answer.
     Note(Decision),
-    /// Replaces those of this node's findings that have this code. It has no answer.
+    /// Replaces this node's findings (the problems that `aspen doctor` shows) that have this code with the given ones. It has no
+    /// answer.
     Report(&'static str, Vec<Finding>),
     /// Opens the metadata.
     Open,
-    /// Starts Raft, with the ticket by which the node asks to be added.
+    /// Starts Raft. If a join ticket is given, the node then uses it to ask to be added to the membership.
     Start(Option<Ticket>),
-    /// Executes the program again, because only the end of the process closes all files and threads.
+    /// Restarts the node by executing its binary again, because only ending the process closes all files and stops all threads.
     Restart,
     /// Exits.
     Fail(Failure),
@@ -193,13 +200,14 @@ pub enum Action {
 /// A change that `Action::Store` makes durable in the data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Record {
-    /// The ID that a ticket was redeemed for, with the cluster and its members. The driver creates an empty log first.
+    /// The node ID that the cluster has assigned for a join ticket, with the cluster's ID and its members. The driver creates an
+    /// empty log before it stores them.
     Id(NodeId, ClusterId, Vec<Peer>),
-    /// The ID of an initial member that has found the others by name.
+    /// This node's ID and the list of initial members, after it has found the other initial members by their host names.
     InitialMember(NodeId, Roster),
     /// The initial members, after one of them has got a new key.
     Roster(Roster),
-    /// This machine's name, and the ticket that was issued for it.
+    /// This machine's host name, and the join ticket that a member has issued for that name.
     Ticket(String, Ticket),
     /// The public key that has answered at each host name. [`assign`](super::names::assign) merges them into the stored ones.
     Names(Keys),
@@ -207,13 +215,16 @@ pub enum Record {
     Agreement(Founding),
     /// A newly assigned node ID with its ticket. The node switches to that ID at its next start.
     Admission(Admission),
-    /// The members of an admission, as peers of the running node. It fails if they contradict the known ones.
+    /// Adds the members that an `Admission` lists to the running node's known peers. This fails if they contradict the peers
+    /// that it already knows.
     Peers(Admission),
-    /// A file that marks the directory as diverged or as a copy in this cluster. A failure to store [`Marker::Diverged`] is only logged.
+    /// A marker file, which flags the data directory in this cluster as diverged (it has writes that the cluster lacks) or as a
+    /// copy of another node's. A failure to store [`Marker::Diverged`] is only logged.
     Marker(Marker, ClusterId),
     /// The removal of the files that mark the directory as diverged or as a copy. A failure is only logged.
     NoMarkers,
-    /// The record that this node is no longer diverged, so that it may take part again from its next start on.
+    /// Records that this node no longer counts as having writes that its cluster lacks. From its next start on, it may take part
+    /// in the cluster again.
     NotDiverged,
     /// The record that this data directory is a copy of another running node's, which bars it from voting.
     Copy,

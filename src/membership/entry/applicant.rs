@@ -1,4 +1,4 @@
-//! Finds the members of this machine's cluster, takes an application to them, and reads their answers (ADR 0056).
+//! Asks the cluster for a new node ID: finds the members, sends them this machine's request, and reads their answers (ADR 0056).
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -18,7 +18,7 @@ const QUICK_ATTEMPTS_COUNT: u32 = 20;
 
 const NO_QUORUM_ACTION: &str = "start the members that still have their data. If a majority has lost it, stop one that has it, and see `aspen-node recover --help`";
 
-/// Why a decision keeps a machine out, and what to do.
+/// Returns why `decision` keeps this machine out of the cluster, and the advice for the operator. Returns `None` if it does not.
 pub fn obstacle(decision: &Decision) -> Option<(String, &str)> {
     let declare = "add it to the lists of the members, or move its data directory aside and start it with a ticket from `aspen ticket new`";
     Some(match decision {
@@ -53,7 +53,7 @@ fn wait(cause: Cause, reason: &str, action: &str) -> Decision {
 
 /// The result of one attempt to get a new node ID from the cluster.
 pub(super) enum Outcome {
-    /// No member has answered that this machine could ask for an ID. Members of other clusters do not count.
+    /// The machine has found no member that it could ask for an ID. Members of other clusters do not count.
     NoCluster,
     /// Only members that do not know this machine have answered.
     Unknown,
@@ -89,9 +89,9 @@ pub(super) struct Request {
     pub application: Application,
     /// The machine's cluster. A machine without one applies only if exactly one cluster answers.
     pub own: Option<ClusterId>,
-    /// The machine's cluster, if its guard has found that the machine may hold committed writes which that cluster lacks.
+    /// The machine's cluster ID, if its metadata records that it may hold committed writes which that cluster lacks.
     pub excluded_from: Option<ClusterId>,
-    /// Its entry in `initial_cluster`.
+    /// This machine's host name in `initial_cluster`.
     pub host: Option<String>,
     /// The members that the machine's files name. The list is empty for a running node, whose driver knows them.
     pub peers: Vec<Peer>,
@@ -101,9 +101,10 @@ pub(super) struct Request {
 pub(super) struct Applicant {
     /// A join ticket to show.
     pub ticket: Option<Ticket>,
-    /// The applications so far for the present cause.
+    /// The number of requests for a new node ID that the machine has made for its present reason.
     pub attempts: u32,
-    /// The cluster that has refused this machine as a copy, if the marker could not be stored. The next round tries again.
+    /// The cluster that has refused this data directory as a copy, if writing the marker file for that refusal has failed. The
+    /// next attempt writes the file again.
     pub unmarked_copy_of: Option<ClusterId>,
     round: Option<Round>,
 }
@@ -120,15 +121,16 @@ struct Round {
 }
 
 impl Round {
-    /// Whether the metadata or the marker file says that this machine may hold writes which the cluster lacks. The metadata has this
-    /// node's own finding before the file does, and only the file has a leader's finding.
+    /// Whether this machine may hold writes that the cluster lacks, according to its metadata or its marker file. Both are
+    /// checked: a divergence that this node detects reaches the metadata first, and one that a leader detects is stored only in
+    /// the file.
     fn has_diverged(&self, cluster_id: ClusterId) -> bool {
         let records = [self.request.excluded_from, self.markers.get(&Marker::Diverged).copied()];
         // An empty directory holds no writes, even if the marker was left in it.
         records.contains(&Some(cluster_id)) && self.request.application.cause != Cause::Empty
     }
 
-    /// Whether a leader has refused this data directory as a copy. It then applies no more, so no leader can admit it.
+    /// Whether a leader has refused this data directory as a copy. The machine then stops asking for an ID, so no leader can admit it.
     fn is_copy(&self) -> bool {
         let Request { application, own, .. } = self.request;
         let marked = self.markers.get(&Marker::Copy);
@@ -161,12 +163,13 @@ impl Applicant {
         });
     }
 
-    /// Returns the outcome once the application has one.
+    /// Advances the current request for a new node ID by one event. Returns the outcome once the attempt has ended.
     pub fn step(&mut self, cx: &mut Context, event: Event) -> Option<Outcome> {
         let mut round = self.round.take()?;
         let cause = round.request.application.cause;
         let outcome = match event {
-            // An empty directory is neither diverged nor a copy, so only a machine with data waits if its marker files are unreadable.
+            // Unreadable marker files might say that the data is diverged or a copy, so the machine waits. An empty directory
+            // can be neither, and goes on.
             Event::Probed(_, Err(reason)) if cause != Cause::Empty => Some(Outcome::Undecided(wait(
                 cause,
                 &reason,
@@ -195,7 +198,8 @@ impl Applicant {
 
     fn choose(&self, cx: &mut Context, round: &mut Round, mut found: Vec<Found>) -> Option<Outcome> {
         if round.is_copy() {
-            // A member that only hears no leader is not barred, because the marker may be left over from an earlier directory.
+            // A node that asks only because it hears no leader keeps its vote, because the marker file may be left from an
+            // earlier directory.
             if round.request.application.cause == Cause::Disputed {
                 cx.act(Action::Store(Record::Copy));
             }
@@ -262,7 +266,8 @@ impl Applicant {
                 let has_data = cause != Cause::Empty;
                 return Some(Outcome::Admitted(Admission { node_id, incarnation, ticket, host, has_data }));
             }
-            // Another member may have a newer list.
+            // This member does not know the machine as declared, but another member may have a newer member list, so the machine
+            // asks on.
             Some(Answer::Decided(decision @ Decision::NotDeclared(_), _)) => {
                 round.outcome = Outcome::Decided(decision);
                 if let Some(name) = host.filter(|host| cx.settings.names.contains(host)) {
@@ -302,21 +307,29 @@ impl Applicant {
     }
 }
 
-/// Stores the proof that keeps a node on a copied data directory from voting, and from accusing other nodes. Call it before storing
-/// the marker file: after a power cut in between, the copy is barred and applies again, whereas the file alone would let it vote.
+/// Records in the metadata that this data directory is a copy, which keeps the node from voting and from accusing other nodes of
+/// a rollback.
+///
+/// Call it before writing the marker file. After a power cut between the two writes, the copy cannot vote, and asks for an ID
+/// again. With only the marker file, it could vote.
 fn bar_copy(cx: &mut Context, cause: Cause) {
-    // No member disputes or bars a copy from before its original got a new node ID. That copy only hears no leader.
+    // `NoLeader` covers a copy that was made before its original got a new node ID. No member objects to such a copy: it just
+    // hears no leader.
     if matches!(cause, Cause::Disputed | Cause::NoLeader) {
         cx.act(Action::Store(Record::Copy));
     }
 }
 
-/// Deletes the marker files, and then the metadata's record that this node is diverged. After a power cut in between, that record
-/// restores the file, and the node applies again. The restart has the node ask the others before it votes, which may still bar it.
+/// Clears this node's diverged state, once a leader has shown that it has all of the node's entries.
+///
+/// The marker files are deleted before the record in the metadata. After a power cut in between, the node recreates the file
+/// from that record, and asks the leader again. The node then restarts, so that it asks the other members before it votes. They
+/// may still prove that it was rolled back.
 fn end_divergence(cx: &mut Context, request: &Request) {
     cx.log(Level::Info, "the leader has all entries of this node, so it is no longer diverged".to_owned());
     cx.act(Action::Store(Record::NoMarkers));
-    // A divergence that this node found only after sending its request stays, because the leader may not have compared those entries.
+    // If this node detected its divergence only after sending the request, it stays diverged: the leader may not have compared
+    // those entries.
     if request.excluded_from.is_some() {
         cx.actions.extend([Action::Store(Record::NotDiverged), Action::Restart]);
     }
@@ -326,13 +339,13 @@ fn end_divergence(cx: &mut Context, request: &Request) {
 pub(super) struct Stopped {
     applicant: Applicant,
     request: Request,
-    /// Why the machine's ticket has failed, and a deadline. The process exits with that failure if the leader refuses its key too, or
-    /// if no leader answers an attempt after the deadline.
+    /// The failure of the machine's join ticket, and a deadline. The process exits with that failure if the leader also refuses
+    /// to admit the machine by its key, or if an attempt after the deadline gets no answer from a leader.
     pub refusal: Option<(Failure, Duration)>,
 }
 
 impl Stopped {
-    /// Builds the application of a machine that cannot run.
+    /// Builds the request for a new node ID of a machine that cannot start Raft.
     pub fn application(cx: &Context, cause: Cause, held: Held) -> Application {
         let (public_key, wants_vote) = (cx.settings.key, cx.settings.wants_vote);
         let joiner = Joiner {

@@ -1,4 +1,4 @@
-//! What a driver observes for the state machine.
+//! The inputs from which a machine decides how to become or stay a member: its settings, its data directory and its running node.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,12 +12,13 @@ use crate::application::Application;
 /// The public key of the node at each host name in `initial_cluster`.
 pub type Keys = BTreeMap<String, PublicKey>;
 
-/// A file that keeps a data directory from getting a new ID. It outlasts a corruption of the metadata.
+/// A marker file in a data directory, which keeps the machine from getting a new node ID. The file survives a corruption of the
+/// metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Marker {
     /// The directory holds committed writes that its cluster lacks.
     Diverged,
-    /// Another process has answered under the directory's ID while a node ran on it.
+    /// The directory is a copy: while a node ran on it, another process answered under the same node ID.
     Copy,
 }
 
@@ -56,7 +57,8 @@ pub struct Directory {
     pub key: PublicKey,
     /// Its ID, once it has one.
     pub node_id: Option<NodeId>,
-    /// The random number that was generated with the data directory, and distinguishes it from the node's other ones.
+    /// A random number that was generated when this data directory was created. It distinguishes the directory from the node's
+    /// other directories.
     pub incarnation: u64,
     /// Its cluster.
     pub cluster_id: Option<ClusterId>,
@@ -66,28 +68,28 @@ pub struct Directory {
     pub peers: Vec<Peer>,
     /// The keys that it has ever known as members.
     pub past_members: Vec<PublicKey>,
-    /// The bootstrap that it has agreed to.
+    /// The cluster bootstrap that this node has agreed to, as one of the initial members.
     pub founding: Option<Founding>,
-    /// The key that each name last led to.
+    /// The key of the node that was last found at each host name in `initial_cluster`.
     pub keys: Keys,
-    /// The initial members that it has found by name.
+    /// The initial members that this node has found at the host names in `initial_cluster`.
     pub initial: Option<Founders>,
     /// The stored proofs of rolled-back data directories, and any reason why this node is excluded from its cluster.
     pub proofs: Proofs,
 }
 
 impl Directory {
-    /// Whether it neither has a log, nor was admitted to a cluster.
+    /// Whether the node is new: it has no log, and no cluster has assigned it an ID.
     pub fn is_new(&self, has_log: bool) -> bool {
         !self.id_was_assigned && !has_log
     }
 
-    /// The entry of `initial_cluster` that it has recorded for its own key.
+    /// This node's host name in `initial_cluster`, which is the name that is recorded for its own key.
     pub(super) fn host(&self) -> Option<String> {
         self.keys.iter().find(|(_, key)| **key == self.key).map(|(host, _)| host.clone())
     }
 
-    /// Its cluster, if its guard has found that it holds writes which that cluster lacks.
+    /// The node's cluster ID, if the metadata records that the node holds writes which that cluster lacks.
     pub(super) fn diverged_from(&self) -> Option<ClusterId> {
         let is_own = self.proofs.owner == self.cluster_id.zip(self.node_id);
         self.cluster_id
@@ -100,7 +102,7 @@ impl Directory {
     }
 }
 
-/// The result of a check of all files.
+/// The result of checking all files in a data directory for corruption.
 #[derive(Clone, Debug, Default)]
 pub struct Examination {
     /// Describes the first corruption that has destroyed data. A failure to read a file does not count, because the file may be intact.
@@ -122,11 +124,12 @@ pub struct Observation {
     pub directory: Directory,
     /// Whether it has a log. A node whose Raft has stopped counts as having one.
     pub has_log: bool,
-    /// Whether a committed entry has added it. Having a log is not enough: a new leader may discard that entry.
+    /// Whether a committed entry has added this node to the membership. Having that entry in the log is not enough: a new leader
+    /// may discard it.
     pub has_joined: bool,
-    /// Whether the node has a finding that its request for a node ID was refused or must wait.
+    /// Whether the node's status reports that its request for a node ID was refused or must wait.
     pub is_kept_out: bool,
-    /// Whether a recovery has replaced its cluster.
+    /// Whether this node has stopped because `aspen-node recover` on another member has replaced its cluster.
     pub is_replaced: bool,
     /// Whether it has caught up with a leader.
     pub has_caught_up: bool,

@@ -1,10 +1,11 @@
-//! Why a machine gives up.
+//! The errors with which a machine gives up joining or rejoining its cluster.
 
 use std::time::Duration;
 
 use aspen_model::{ClusterId, JoinRefusal, NodeId};
 
-/// Time for a new node to get an ID with its join ticket, and again for each fallback: by host names, or by its key.
+/// How long a new node tries to get an ID with its join ticket. If that fails, each fallback gets the same time: joining through
+/// the host names in `initial_cluster`, or by the node's key.
 pub(super) const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why a new node was not admitted.
@@ -64,17 +65,19 @@ pub enum Failure {
         /// The node that the directory belongs to.
         node_id: NodeId,
     },
-    /// The directory has an ID from a start without `initial_cluster`, and no cluster. Its node would wait forever, and
-    /// `aspen init` would create a second cluster there.
+    /// The data directory is in no cluster, but has a node ID from an earlier start without `initial_cluster`. A node on this
+    /// directory would wait forever, and `aspen init` on it would create a second cluster.
     #[error("the data directory has a node ID from a start without initial_cluster")]
     UnusedId,
-    /// The machine cannot heal, so the driver exits with the error of the last start.
+    /// The node has failed to start, and can neither repair its files nor ask for a new ID. The process exits with the error of
+    /// that start.
     #[error("the data directory cannot be healed")]
     Unhealed,
     /// An initial member got a new key before the bootstrap. This node has stored that key, and must restart to use it.
     #[error("an initial member was replaced before the cluster was bootstrapped: start this node again")]
     InitialMemberReplaced,
-    /// A running node could not store the keys of the host names, that it runs on a copy, or that it is no longer diverged.
+    /// A running node failed to store one of these: the keys found at the host names, that its data directory is a copy, or that
+    /// it is no longer diverged.
     #[error("{0}")]
     NotStored(String),
 }

@@ -1,12 +1,12 @@
 //! Bootstraps a cluster with the initial members, in whatever order they start.
 //!
-//! Each node asks all others for their views. The one with the lowest ID bootstraps, and only once every other one has
-//! answered that it names the same initial members and has no log. They first agree to it, durably, each for the data
-//! directory that it has. After a crash at any point the same is done again.
+//! Each node polls all others. The node with the lowest ID bootstraps, and only once every other node has answered that it names
+//! the same initial members and has no log. Before that, each node stores its agreement to the bootstrap, which holds only for
+//! its present data directory. After a crash at any point, the same steps are repeated.
 //!
 //! # Invariants
-//! At most one cluster results: one node may bootstrap it, and only while no node has a log. A node that lost its disk meets
-//! those that have one, and bootstraps nothing.
+//! At most one cluster results: only one node may bootstrap it, and only while no node has a log. A node that has lost its disk
+//! finds that the others have logs, and bootstraps nothing.
 
 use aspen_model::{ClusterId, Founders, Founding, NodeId};
 
@@ -24,7 +24,7 @@ pub(super) struct Founder {
 enum Stage {
     Idle,
     Asking,
-    /// The bootstrap, and the nodes that have yet to agree. The first one is being asked.
+    /// The proposed bootstrap, and the nodes that have yet to agree to it. The first of these nodes is being asked.
     Proposing(Founding, Vec<NodeId>),
     Ended,
 }
@@ -35,7 +35,8 @@ impl Founder {
     }
 
     pub fn tick(&mut self, cx: &mut Context, node: &Observation) {
-        // A node that waits to be admitted to an existing cluster stops asking, because the members would report it as an unknown peer.
+        // A node that waits to be admitted to an existing cluster stops polling the initial members, which would report it as an
+        // unknown peer.
         if matches!(self.stage, Stage::Idle) && !node.has_log && !node.is_kept_out {
             cx.act(Action::AskFounders(self.others(node)));
             self.stage = Stage::Asking;

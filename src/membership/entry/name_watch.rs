@@ -1,10 +1,10 @@
-//! Follows which member each name of `initial_cluster` leads to.
+//! Tracks which member answers at each host name in `initial_cluster`.
 //!
-//! A name whose member is unknown or not connected is polled often, which also gives a new node there its name. The others
-//! are polled at the start, when a member connects or moves, and once a minute.
+//! A name whose member is unknown or not connected is polled often. The poll also tells a new node at that host which name it
+//! has. The other names are polled at the start, when a member connects or changes its address, and once a minute.
 //!
 //! # Invariants
-//! Only a node without a log changes its initial members, and only if all of them answer that they have none either.
+//! A node changes its stored initial members only if it has no log, and all of them answer that they have no log either.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -30,7 +30,7 @@ const _: () = assert!(4 * POLL_INTERVAL.as_millis() < DIALED_AS_VALID.as_millis(
 /// Pause between two polls of all names. It is long, so that an idle cluster stays quiet.
 pub(super) const ALL_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Pause between two polls of all names while one does not lead to its member.
+/// Pause between two polls of all host names, while some name does not lead to the member that is recorded for it.
 const MISMATCH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Time after which a name that does not lead to its member is reported. DNS may lag behind a move.
@@ -40,7 +40,7 @@ pub(super) const MISMATCH_REPORTED_AFTER: Duration = Duration::from_secs(30);
 #[derive(Default)]
 pub(super) struct NameWatch {
     is_polling: bool,
-    /// A finished poll. It waits for the next observation, because the node may have got a log meanwhile.
+    /// The result of the last poll, kept until the node's state is next observed, because the node may have got a log during the poll.
     poll: Option<Vec<Polled>>,
     due: Duration,
     /// When this node, as a member, last began a poll of all host names.
@@ -140,7 +140,8 @@ fn connected_holder(node: &Observation, name: &str) -> Option<PublicKey> {
     node.directory.keys.get(name).copied().filter(|key| node.connected.contains_key(key))
 }
 
-/// Describes what a host name leads to instead of its recorded member. Returns `None` if it is right, or the member is not connected.
+/// Describes what a host name leads to instead of the member that is recorded for it. Returns `None` if the name leads to that
+/// member, or if that member is not connected.
 fn mismatch(node: &Observation, name: &str, reached: &[Reached]) -> Option<String> {
     let holder = connected_holder(node, name)?;
     let own = node.directory.key;
@@ -190,7 +191,8 @@ fn record(cx: &mut Context, node: &Observation, poll: &[Polled]) {
     }
 }
 
-/// Fails if an initial member lost its data directory before the bootstrap, after storing that member's new key.
+/// Detects that another initial member lost its data directory before the bootstrap. If so, stores that member's new key, and
+/// makes this process exit so that it restarts with that key.
 fn check_initial_members(cx: &mut Context, node: &Observation, poll: &[Polled]) {
     let stored = &node.directory;
     if poll.iter().map(|(name, _)| name).eq(&cx.settings.names)

@@ -1,8 +1,9 @@
-//! What a running node answers to calls by name, and which member's key each name gets.
+//! How a running node answers nodes that dial its host name from `initial_cluster`, and how each host name is assigned to a
+//! member's key.
 //!
 //! # Invariants
 //! - A member loses its name only in exchange for another one. Stale DNS therefore leaves no member without a name.
-//! - The secret admits no key that an operator has removed.
+//! - Knowing the cluster secret does not admit a key that an operator has removed.
 
 use std::collections::BTreeSet;
 
@@ -14,17 +15,17 @@ use crate::bootstrap::by_name::{Affiliation, Reached};
 /// Time for which the leader must not have heard from a member before another node gets its name: several heartbeats.
 const UNRESPONSIVE_AFTER_MS: u64 = 3_000;
 
-/// Why this node refuses the poll or the ticket request of a node that has dialed its host name. The texts contain no times, so that
-/// the caller logs each once.
+/// Why this node refuses a poll or a ticket request from a caller that has dialed its host name. The messages contain no times,
+/// so a repeated refusal has the same text, and the caller logs it only once.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NameRefusal {
     /// A recovery has replaced this node's cluster, so the caller must neither join it nor bootstrap with this node.
     #[error("it has stopped serving, because `aspen-node recover` replaced its cluster")]
     Replaced,
-    /// Its Raft has stopped before it had a cluster.
+    /// This node's Raft stopped before the node belonged to a cluster.
     #[error("it is stopping")]
     Stopping,
-    /// The caller's name is not in its list.
+    /// The caller's host name is not in this node's `initial_cluster`.
     #[error("its initial_cluster does not list {0}. Give it the new list, and reload it")]
     NotListed(String),
     /// An operator has removed the caller's key.
@@ -35,7 +36,7 @@ pub enum NameRefusal {
     /// The leader runs an older release, which would give the new node a vote beside the member that it replaces.
     #[error("the leader runs an older release, so only it can replace a member")]
     OlderLeader,
-    /// The member with that name still runs.
+    /// The caller's host name belongs to a member that still runs.
     #[error(
         "{0} is the name of node {1}, which has responded within the last seconds. If that node still runs, stop it, or give the new one its own name"
     )]
@@ -86,16 +87,16 @@ pub struct Claim<'a> {
     pub key: PublicKey,
     /// The caller's host name in `initial_cluster`.
     pub name: &'a str,
-    /// The keys that are recorded under that name, by any member or in the state.
+    /// The keys that any member, or the replicated state, has recorded for the host name `name`.
     pub holders: &'a [PublicKey],
     /// Whether an operator has removed its key.
     pub is_barred: bool,
 }
 
-/// Decides whether the member `own_id` issues a ticket for a listed name.
+/// Checks that this member (`own_id`) may issue a join ticket to a caller that claims a host name from `initial_cluster`.
 ///
 /// # Errors
-/// Why it does not.
+/// The reason for refusing the ticket.
 pub fn ensure_may_issue(claim: &Claim<'_>, own_id: NodeId, members: &[Member]) -> Result<(), NameRefusal> {
     if claim.is_barred {
         return Err(NameRefusal::Barred(claim.key));
@@ -118,8 +119,10 @@ pub fn ensure_may_issue(claim: &Claim<'_>, own_id: NodeId, members: &[Member]) -
     Ok(())
 }
 
-/// The key of the one node of this cluster that has answered at a host name. A node that has recorded another name for itself counts
-/// only if a member holds this name (`is_taken`), because members may have swapped their names.
+/// Returns the key of the node that answered at the host name `name`, if exactly one node answered and it belongs to this cluster.
+///
+/// A node that has recorded a different name for itself counts only if a member already holds `name` (`is_taken`), because the
+/// two may have swapped their names.
 pub(crate) fn member_at(
     settings: &Settings,
     cluster: Option<ClusterId>,
@@ -140,8 +143,8 @@ pub(crate) fn member_at(
     }
 }
 
-/// Merges `leads`, the key that has answered at each host name, into the recorded `keys`, and drops the names that `names` lacks. A
-/// member's name goes to another key only if members have swapped their names.
+/// Updates `keys`, the recorded key of each host name, from `leads`, the key that has answered at each name. Drops the names
+/// that are not in `names`. A member's name goes to another key only if members have swapped their names.
 pub fn assign(keys: &mut Keys, names: &[String], members: &[PublicKey], leads: &Keys) {
     keys.retain(|name, _| names.contains(name));
     let is_moved = |(name, key): &(&String, &PublicKey)| {

@@ -1,11 +1,12 @@
-//! Gets a new data directory its ID from the cluster: by a ticket, by the names and the secret (ADR 0052), or by its key.
+//! Gets a node ID from the cluster for a new data directory, in one of three ways: with a join ticket, with the host names in
+//! `initial_cluster` and the cluster secret (ADR 0052), or by the node's key.
 //!
-//! A ticket that was left in the settings fails one day, and must not keep the other two from working. Without a ticket the
+//! A ticket that was left in the settings fails one day, and must not keep the other two ways from working. Without a ticket the
 //! node waits without a timeout, because the other machines may be installed days later.
 //!
 //! # Invariants
-//! - The ID and the cluster are on disk, in one step, before anything else of the node is.
-//! - A cluster is bootstrapped only if every name leads to its own node, and none of them has a log.
+//! - The node ID and the cluster ID are stored in one step, before anything else of the node is.
+//! - A cluster is bootstrapped only if each host name leads to a different node, and none of these nodes has a log.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,11 +24,12 @@ use crate::bootstrap::by_name::{Affiliation, Decision, Existing, Polled, decide,
 /// Pause before a node without a cluster asks again.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Time for which a node believes that a name leads to it, after another node reached it under that name. It is longer
-/// than the pause between two polls of a member.
+/// How long a new node treats a host name as its own after another node has reached it under that name. This is longer than the
+/// pause between two polls by a member.
 pub(super) const DIALED_AS_VALID: Duration = Duration::from_secs(20);
 
-/// The ticket of a directory that has an ID: the `stored` one, which has got it that ID, or the `given` one.
+/// Chooses the join ticket for a data directory that already has a node ID: the `stored` ticket, with which it got that ID, or
+/// else the `given` one.
 ///
 /// # Errors
 /// The directory does not fit the settings or the given ticket.
@@ -54,14 +56,15 @@ pub fn ticket_of(
     Ok(stored.into_iter().chain(given).find(|it| directory.cluster_id.is_none_or(|own| own == it.cluster_id)))
 }
 
-/// A machine whose data directory may have no ID.
+/// The state of a starting machine while it gets a node ID, if its data directory has none.
 pub(super) struct Newcomer {
     way: Way,
-    /// Its entry in `initial_cluster`.
+    /// This machine's host name in `initial_cluster`.
     host: Option<String>,
     /// When other nodes last reached this one under each name.
     dialed_as: BTreeMap<String, Duration>,
-    /// Why its ticket has failed, and until when it tries the names instead. The next start tries the ticket again.
+    /// Set once the join ticket has failed: the failure, and the deadline for joining through `initial_cluster` instead. The
+    /// next start tries the ticket again.
     fallback: Option<(Failure, Duration)>,
 }
 
@@ -72,7 +75,7 @@ enum Way {
         until: Duration,
     },
     Polling,
-    /// It asks the members in turn for a ticket, and has the reasons of those that refused.
+    /// The machine is asking the members in turn for a join ticket. The list has the reasons of the members that have refused.
     Asking(Existing, Vec<String>),
     Applying(Box<Stopped>),
 }
@@ -153,7 +156,7 @@ impl Newcomer {
                 cx.log(Level::Info, format!("admitted to cluster {cluster_id} as node {node_id}"));
                 return end(cx, Action::Start(Some(ticket)));
             }
-            // Neither the names nor the key can get the machine admitted after these errors.
+            // These errors are final: joining through `initial_cluster`, or by the machine's key, would fail too.
             Err(
                 source @ (JoinError::Legacy(_) | JoinError::Refused { refusal: JoinRefusal::TooOld { .. } }),
             ) => {
@@ -178,7 +181,8 @@ impl Newcomer {
         self.apply_by_key(cx, ticket, refusal)
     }
 
-    /// Applies with the machine's key, which may be declared, or may still be a member's.
+    /// Asks for a node ID by the machine's key, after its ticket has failed. The members' settings may list that key, or it may
+    /// still belong to a member.
     fn apply_by_key(&self, cx: &mut Context, ticket: Ticket, refusal: Failure) -> Way {
         if cx.settings.declares_members {
             cx.log(Level::Warn, format!("the node applies by its key instead of a ticket: {refusal}"));
@@ -279,7 +283,7 @@ fn poll_again(cx: &mut Context, reason: &str) -> Way {
     Way::Polling
 }
 
-/// Asks the first member that has not refused.
+/// Asks for a join ticket from the next member that has not refused one. If all have refused, goes back to polling the host names.
 fn ask(cx: &mut Context, existing: Existing, reasons: Vec<String>) -> Way {
     let Existing { cluster_id, own_name, members, replaces } = &existing;
     let Some((_, member)) = members.get(reasons.len()) else {

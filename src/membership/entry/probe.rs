@@ -1,4 +1,4 @@
-//! The search for members to which a machine may apply.
+//! A probe: the search for members that a machine can ask for a new node ID.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use aspen_store::testing::planted::{self, Bug};
 
 use crate::application::Cause;
 
-/// Time for which the other nodes may answer a probe after one member has. They may belong to another cluster.
+/// How long a probe waits for more answers after one member has answered. The other nodes may belong to a different cluster.
 pub const OTHERS_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// A member that has answered a probe.
@@ -46,8 +46,9 @@ impl Probe {
     }
 }
 
-/// Whether the machine may ask this member for a new ID. A cluster with the same cluster ID that has never admitted the
-/// machine's key is a fork, and must not make the machine move its data aside.
+/// Whether the machine may ask this member for a new ID. A machine with data under its own key asks only a cluster that has
+/// admitted that key before. Any other cluster with the same cluster ID is a fork, and must not make the machine move its data
+/// aside.
 pub(super) fn may_apply_to(cause: Cause, member: &Found) -> bool {
     #[cfg(madsim)]
     if planted::has(Bug::HealsIntoFork) {

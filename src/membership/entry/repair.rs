@@ -1,4 +1,5 @@
-//! Heals a machine that cannot run on its files: it repairs the state in place, or applies for a new ID without storage.
+//! Handles a machine that cannot start on its data directory. It repairs the state in place, or asks for a new node ID without
+//! opening its storage.
 
 use aspen_model::Peer;
 use aspen_store::state::store::STATE_FILE;
@@ -10,7 +11,8 @@ use crate::application::{Cause, Held};
 /// The number of corrupt state files in the data directory at which a node stops repairing by itself. Each repair leaves one.
 pub(super) const REPAIRS_MAX_COUNT: usize = 3;
 
-/// Whether this member's key differs from its data directory's and is declared in `peers`, so that it may ask for a new ID.
+/// Whether this member has got a new key, and may therefore ask for a new ID: its key differs from the one in its data
+/// directory, and is declared in `peers`.
 pub fn has_new_key(settings: &Settings, directory: &Directory) -> bool {
     directory.key != settings.key
         && settings.heals

@@ -1,7 +1,7 @@
-//! Keeps a running node a member: it completes its bootstrap or its join, and applies for a new ID whenever it has a cause.
+//! Keeps a running node in its cluster: completes its bootstrap or its join, and asks for a new node ID whenever it needs one.
 //!
-//! The node is observed at short intervals. Each observation begins the rounds that are due, and they run side by side, so
-//! that a host that is down delays only the round that calls it.
+//! The node's state is checked at short intervals. Each check starts the rounds of calls that are due. These run concurrently,
+//! so a host that is down delays only the round that calls it.
 
 use std::time::Duration;
 
@@ -21,7 +21,8 @@ const OBSERVE_INTERVAL: Duration = Duration::from_millis(500);
 /// Replaces `OBSERVE_INTERVAL` during a bootstrap. Each check polls the other initial members, unless requests to them are pending.
 const BOOTSTRAP_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How long a node with an assigned ID only asks to be added, before it also asks for a new ID. The cluster may have forgotten its ID.
+/// How long a joining node only asks to be added under its assigned ID. After that it also asks for a new ID, because the
+/// cluster may have forgotten the assigned one.
 const JOIN_ALONE_FOR: Duration = Duration::from_secs(10);
 
 /// A node whose Raft runs.
@@ -32,7 +33,7 @@ pub(super) struct Running {
     founder: Option<Founder>,
     names: NameWatch,
     applicant: Applicant,
-    /// The ticket with which it asks to be added, until it is.
+    /// The join ticket with which this node asks to be added to the membership. It is `None` once the node has been added.
     joining: Option<Ticket>,
     /// Whether a round of calls is in progress: a request for a new node ID if one is needed, and then a request to be added.
     is_calling: bool,
@@ -44,7 +45,8 @@ pub(super) struct Running {
     has_found_cluster: bool,
     /// Why the node last asked for a new ID.
     cause: Cause,
-    /// Whether the status shows `Decision::Wait` or `Decision::Copy`. The next attempt's outcome replaces those even if no leader answers.
+    /// Whether the node's status shows `Decision::Wait` or `Decision::Copy`. If so, the outcome of the next request for an ID
+    /// replaces that status, even if no leader answers.
     is_waiting: bool,
 }
 
@@ -174,7 +176,7 @@ impl Running {
         (self.joining, self.applicant.ticket) = (None, None);
     }
 
-    /// Ends the round, with a request to be added if the node needs one.
+    /// Ends the current round of calls. If the node has not joined yet, its last call asks to be added to the membership.
     fn join(&mut self, cx: &mut Context) {
         self.is_calling = self.joining.is_some();
         cx.actions.extend(self.joining.clone().map(Action::Join));
@@ -244,12 +246,13 @@ impl Running {
     }
 }
 
-/// The change to the marker files that an observation calls for.
+/// Returns how the marker files must change for this node: write the one for a diverged node, delete all of them, or nothing.
 fn marker(node: &Observation) -> Option<Record> {
     match node.directory.diverged_from() {
-        // The marker outlasts a corruption of the metadata.
+        // The divergence is also stored in a marker file, which survives a corruption of the metadata.
         Some(cluster_id) => Some(Record::Marker(Marker::Diverged, cluster_id)),
-        // A member that has caught up is neither diverged nor a copy, and a marker would keep it from ever healing.
+        // A member that has caught up is neither diverged nor a copy. A leftover marker file would keep it from ever getting a
+        // new node ID.
         None => node.has_caught_up.then_some(Record::NoMarkers),
     }
 }

@@ -21,7 +21,7 @@ pub enum DeclareError {
         "the entry names node {0}, which is this node's ID, but has a different key: correct the key, or give one of the two nodes another ID"
     )]
     EntryOwnId(NodeId),
-    /// A known node has another key.
+    /// The declaration gives a known node ID a different key.
     #[error(
         "node {node_id} is known with the key {known:?}, not {given:?}: a node that lost its key must join again with a new ID"
     )]
@@ -33,13 +33,13 @@ pub enum DeclareError {
         /// The key in the ticket.
         given: PublicKey,
     },
-    /// The configuration names a node that was a member and is none.
+    /// The configuration names a node that has been removed from the cluster.
     #[error("node {0} ({1}) was removed from the cluster: remove it from `peers`")]
     Removed(NodeId, PublicKey),
     /// The configuration names more nodes than can be stored.
     #[error("this node already knows {0} others, which is the limit")]
     TooMany(usize),
-    /// A known key has another id.
+    /// The declaration gives a known key a different node ID.
     #[error("the key {key:?} belongs to node {known}, not {given}")]
     OtherId {
         /// The key for which the two node IDs conflict.

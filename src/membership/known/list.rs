@@ -21,7 +21,7 @@ const CONFIGURED_MAX_COUNT: usize = PEERS_MAX_COUNT / 2;
 pub struct PeerList {
     /// Its entries, which may include this node.
     pub peers: Vec<Peer>,
-    /// Whether the settings declare them as the members, which may then apply for an ID.
+    /// Whether the settings declare these peers as the cluster's members. If so, their machines may ask the cluster for a node ID.
     pub declares_members: bool,
 }
 
@@ -30,7 +30,7 @@ pub struct PeerList {
 pub enum Origin {
     /// The node is in no cluster yet.
     NoCluster,
-    /// It has the ID that it started with.
+    /// The node chose its ID at its start, and the cluster did not assign it.
     OwnId,
     /// The cluster assigned its ID, and named the members.
     AssignedId,
@@ -56,12 +56,13 @@ pub struct AppliedPeers {
     pub replaced: Vec<PublicKey>,
 }
 
-/// Fails if an ignored entry of `peers` is a contradiction. It is for a node in no cluster, where no membership says which entry is right.
+/// Fails if an entry of `peers` was ignored because it contradicts another node's ID or key. Use it for a node in no cluster,
+/// which has no membership to show which side is right.
 ///
 /// # Errors
 /// The first contradiction.
 pub fn refuse_contradictions(ignored: &[IgnoredPeer]) -> Result<(), DeclareError> {
-    // A key may be added again under another ID than the list has for it.
+    // An entry with this node's key under another ID is tolerated, because a key may be added to the cluster again under a new ID.
     let contradiction = ignored.iter().find(|entry| !matches!(entry.reason, DeclareError::EntryOwnKey(_)));
     contradiction.map_or(Ok(()), |entry| Err(entry.reason.clone()))
 }
@@ -91,9 +92,13 @@ impl KnownNodes {
         self.listed.contains(key)
     }
 
-    /// Gives each member's entry in `peers` its current node ID, which changes when a machine rejoins. It drops the entry of a listed
-    /// key that was removed, or whose ID is taken: that machine must ask for an ID. If the cluster has assigned this node's ID
-    /// (`id_was_assigned`) and the node has seen no membership yet, its stored peers count as the members.
+    /// Updates each member's entry in `peers` to its current node ID, which changes when a machine rejoins.
+    ///
+    /// Drops the entry of a key that is declared as a member, if that key was removed or the entry's ID is taken. That machine
+    /// must ask for a new ID.
+    ///
+    /// If the cluster has assigned this node's ID (`id_was_assigned`) and the node has seen no membership yet, its stored peers
+    /// count as the members.
     fn renumber(&self, peers: &mut Vec<Peer>, id_was_assigned: bool) {
         let was_member =
             |key: &PublicKey| self.was_member(key) || id_was_assigned && self.past_members.is_empty();
@@ -145,7 +150,7 @@ impl KnownNodes {
                 other => other,
             });
         }
-        // The stored addresses begin with the one that last worked.
+        // A member's first stored address is the one that last worked, so it stays ahead of the addresses in `peers`.
         if was_member
             && let Some(stored) = self.declared.get(&node_id).and_then(|info| info.addresses.first())
         {
@@ -161,7 +166,8 @@ impl KnownNodes {
         self.members.log_id.is_some() && self.listed.contains(key) && !self.belongs(node_id)
     }
 
-    /// Removes the declarations of an ID or a key that are neither a member's nor from the current list.
+    /// Removes and returns the earlier declarations that an entry of `peers` with this ID and key overrides: those with the same
+    /// ID or key, unless they are a member's or come from the current `peers`.
     fn take_overridden(&mut self, node_id: NodeId, key: PublicKey) -> BTreeMap<NodeId, NodeInfo> {
         // Until the log is open, `past_members` shows which of the stored peers are members.
         let (overridden, kept) = std::mem::take(&mut self.declared).into_iter().partition(|(id, info)| {

@@ -1,12 +1,12 @@
-//! A membership that this node has signed, and that its history lacks.
+//! Admits the nodes of a "lost" membership: one that this node once signed for a peer, but that its own history lacks.
 //!
-//! Either this node's data directory was rolled back, or the entry was never committed. Admitting the nodes lets their
-//! hellos decide which it is.
+//! Either this node's data directory was rolled back, or the membership's entry was never committed. Once the nodes are
+//! admitted, the hellos that they exchange with this node show which it is.
 //!
 //! # Invariants
 //! - A removed member is never admitted here, whether or not its key is still remembered.
-//! - These nodes are not stored, never become past members, and stand in the way of no declaration. The next membership
-//!   in the log ends their admission, until they show the voucher again.
+//! - These nodes are not stored, never become past members, and block no declaration of a peer. The next membership in the log
+//!   ends their admission, until they present the signed membership (a voucher) again.
 
 use aspen_model::{NodeId, NodeInfo, PublicKey};
 use aspen_store::apply::FORMER_MEMBERS_MAX_COUNT;
@@ -18,23 +18,27 @@ use crate::members::Members;
 impl KnownNodes {
     /// Whether `key` was certainly never a member's in this node's history. `named_at` is the log ID of a membership that lists the key.
     pub(crate) fn never_had_as_member(&self, key: &PublicKey, named_at: Option<LogId>) -> bool {
-        // Until the state has applied the membership, it may lack a removal.
+        // The list of removed members may be incomplete until the state has applied the log's last membership.
         let Some(former) = self.former.as_ref().filter(|_| self.is_former_current) else { return false };
-        // The state keeps a limited number of removed keys. Below this total of removed and current members, it has evicted none.
+        // The state keeps a limited number of removed keys. While removed and current members together are below that limit, it
+        // has evicted none.
         let remembers_all = former.len() + self.members.nodes.len() + 1 < FORMER_MEMBERS_MAX_COUNT;
         // An evicted key was removed long ago, so it cannot be in a membership that is newer than this node's.
         let cannot_be_forgotten = remembers_all || named_at > self.members.log_id;
         cannot_be_forgotten && !former.contains(key) && !self.members.has_key(key)
     }
 
-    /// Admits the nodes of a lost membership, unless a newer one is known, and returns whether it did. The log ID of this
-    /// node's own membership does not matter, because a fork may have a higher one.
+    /// Admits the nodes of a membership that this node's history lacks, unless a newer such membership is known. Returns whether
+    /// it did.
+    ///
+    /// The log ID of the membership in this node's own log does not matter, because a forked history may have a higher one.
     pub(crate) fn admit_lost(&mut self, mut members: Members) -> bool {
         if !self.is_former_current || members.log_id <= self.lost.log_id {
             return false;
         }
         let log_id = members.log_id;
-        // The current members stay in it, because they may have signed the next voucher of a chain.
+        // Current members are kept in the lost membership, because one of them may have signed the next newer membership that
+        // the caller presents.
         let is_current = |node_id: &NodeId, info: &NodeInfo| {
             self.members.nodes.get(node_id).is_some_and(|member| member.public_key == info.public_key)
         };

@@ -1,4 +1,4 @@
-//! What a node stores about the others, and what its next start makes of that.
+//! What a node stores about other nodes, and how it restores its known nodes from that at the next start.
 
 use std::collections::BTreeMap;
 
@@ -11,11 +11,12 @@ use super::list::{Origin, refuse_contradictions};
 /// What a node's metadata has about the others.
 #[derive(Clone, Debug)]
 pub struct Stored {
-    /// The last run's [`KnownNodes::to_store`], or the members that the cluster named when it assigned the ID.
+    /// The result of [`KnownNodes::to_store`] in the previous run, or the members that the cluster named when it assigned this
+    /// node's ID.
     pub peers: Vec<Peer>,
     /// The last run's [`KnownNodes::past_members`].
     pub past_members: Vec<PublicKey>,
-    /// The initial members that were found by their names.
+    /// The initial members that were found at the host names in `initial_cluster`.
     pub initial_members: BTreeMap<NodeId, NodeInfo>,
     /// How the node got into its cluster.
     pub origin: Origin,
@@ -35,7 +36,8 @@ impl Stored {
 }
 
 impl KnownNodes {
-    /// What a node knows at its start, before its list is applied. Also returns why stored peers were left out.
+    /// Restores the known nodes at a start, before the setting `peers` is applied. Also returns an error for each stored peer
+    /// that was left out.
     ///
     /// # Errors
     /// An initial member contradicts this node or a stored peer.
@@ -53,7 +55,8 @@ impl KnownNodes {
         Ok((known, left_out))
     }
 
-    /// Admits the initial members that were found by their names, for a node that has not seen a membership yet.
+    /// Admits the initial members that were found at the host names in `initial_cluster`. Called if the node has not seen a
+    /// membership yet.
     fn declare_initial_members(&mut self, initial: &BTreeMap<NodeId, NodeInfo>) -> Result<(), DeclareError> {
         // The peers of the last run may have keys that were replaced since.
         self.declared.retain(|node_id, _| !initial.contains_key(node_id));

@@ -1,7 +1,8 @@
-//! Whether a leader's entries continue this node's log. A follower asks before it takes any, or a snapshot.
+//! Checks that a leader's entries continue this node's log. A follower checks this before it accepts entries or a snapshot.
 //!
-//! Raft takes entries with the same ID for the same. A leader that was rolled back breaks that, so from cluster version 5 on
-//! the follower has the leader compare the running hashes. The two messages must stay stable.
+//! Raft assumes that two entries with the same log ID are identical. A leader that was rolled back breaks that assumption. So
+//! from cluster version 5 on, the follower asks the leader to compare the running hashes of their logs. The formats of the
+//! question and the reply must stay stable.
 
 use aspen_store::integrity::log_lineage::{Position, Relation};
 use aspen_store::metadata::rollback::DurablePosition;
@@ -20,15 +21,17 @@ pub struct Question {
 /// The leader's answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reply {
-    /// Its vote, which has not changed while it compared.
+    /// The answering node's vote, which has not changed during the comparison.
     pub vote: Vote,
-    /// Whether it leads. A candidate answers too, so that its first entries need not wait.
+    /// Whether the answering node is the leader. A candidate answers too, so that its first entries as leader need not wait for
+    /// a comparison.
     pub leads: bool,
     /// Its own last committed entry.
     pub committed: Option<Position>,
     /// Whether the leader's history has the follower's committed entry, and then the same for each entry of `Question::tail`.
     pub relations: Vec<Relation>,
-    /// For each entry of the tail that the leader lacks, the leader's last entry before it. The follower compares those itself.
+    /// For each entry of `Question::tail` that the leader lacks, the leader's last entry before it. The follower compares these
+    /// with its own log.
     pub shorter: Vec<Position>,
 }
 
@@ -54,14 +57,15 @@ pub struct Checked {
     pub has_leaders_commits: bool,
 }
 
-/// Decides on the reply of the node that leads or campaigns under `vote`.
+/// Decides whether the follower may accept entries from the leader or candidate with `vote`, given that node's `reply` to `question`.
 pub fn decide(vote: &Vote, question: &Question, reply: &Reply, checked: Checked) -> Outcome {
     let leader = vote.leader_id();
     if reply.vote.leader_id() != leader || reply.relations.len() != question.tail.len() + 1 {
         return Outcome::Inconclusive;
     }
     let committed = (reply.relations[0] != Relation::Contains).then_some(question.committed.log_id);
-    // Raft truncates the entries of an earlier leader, but a leader never lacks its own.
+    // A leader may lack an earlier leader's uncommitted entries, which Raft truncates. Lacking an entry that it wrote itself is
+    // a conflict.
     let tail = question.tail.iter().zip(&reply.relations[1..]).find(|(position, relation)| match relation {
         Relation::Contains => false,
         Relation::Lacks => position.log_id.leader_id == *leader,
@@ -78,12 +82,12 @@ pub fn decide(vote: &Vote, question: &Question, reply: &Reply, checked: Checked)
 /// Whether `ids`, the log IDs in a leader's message, show that the leader lacks this node's committed entry `own.log`. That needs no
 /// hash, and so works at every cluster version.
 pub fn is_contradicted(own: &DurablePosition, vote: &Vote, mut ids: impl Iterator<Item = LogId>) -> bool {
-    // A deposed leader may well have other entries.
+    // A message with an older vote proves nothing, because a deposed leader may well have other entries.
     let Some(committed) = own.log.filter(|_| Some(*vote) >= own.vote) else { return false };
     ids.any(|id| are_of_two_logs(id, committed))
 }
 
-/// Whether no log can have both entries. Within one log, IDs have the same order as their indexes.
+/// Whether no single log can contain both entries. Within one log, log IDs sort in the same order as their indexes.
 pub(super) fn are_of_two_logs(one: LogId, other: LogId) -> bool {
     one.cmp(&other) != one.index.cmp(&other.index)
 }

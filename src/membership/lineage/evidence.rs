@@ -1,9 +1,11 @@
-//! What a witness remembers of another node, and whether a process of that node is behind it.
+//! What this node remembers of another node's progress, and whether a process of that node has fallen behind it, which proves a
+//! rollback.
 //!
 //! # Invariants
-//! - Nothing is remembered that a power cut could take back: the end of a log that is not committed never counts.
-//! - A process that still asks, or whose history is not compared yet, replaces no evidence. It may be a copy whose original runs.
-//! - A message that a later one may have overtaken proves nothing.
+//! - Nothing is remembered that a power cut could undo: the uncommitted end of a log never counts.
+//! - A process that is still in its startup checks, or whose history is not compared yet, does not replace the remembered
+//!   process. It may run on a copy of a data directory whose original also runs.
+//! - A message proves nothing if a later message may have arrived before it.
 
 #[cfg(test)]
 mod tests;
@@ -18,25 +20,25 @@ use super::testimony::Introduction;
 /// What this node remembers of another node's processes, to detect that its data directory was rolled back.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Evidence {
-    /// The last process that has taken part, with the furthest position that it has reported.
+    /// The other node's last process that has taken part in the cluster, with the furthest log position and vote that it has reported.
     pub known: Option<Process>,
     /// A later process that was accepted, but does not replace `known` until it reports its position.
     on_trial: Option<Process>,
-    /// The boot ID of a rolled-back process whose log was already ahead of this node's before the two compared histories. It
-    /// is not barred even after this node catches up.
+    /// The boot ID of a process that is not excluded although it was rolled back, because its log was already ahead of this
+    /// node's before the two compared histories. The exemption lasts even after this node catches up.
     pub outgrown_by: Option<u64>,
-    /// Whether `known` has reported its committed entry itself, and has not only inherited it from the process before. A power cut
-    /// between the two may lower the commit index, although the entry stays in the log.
+    /// Whether the committed entry in `known` was reported by that process itself, and not carried over from the node's previous
+    /// process. A power cut between the two processes may lower the commit index, although the entry stays in the log.
     has_told: bool,
     /// When `known` or `on_trial` last changed.
     changed_at: Option<Instant>,
 }
 
-/// Whether a process of another node has all that this node remembers of that node.
+/// The result of checking another node's process for a rollback, against what this node remembers of that node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Weight {
     UpToDate,
-    /// Its directory lacks a start, a vote or a committed entry of this known process.
+    /// The process was rolled back: its data directory lacks a start, a vote or a committed entry of this remembered process.
     Behind(Process),
     /// The introduction may be stale and proves nothing, because another process of the same node was heard meanwhile.
     Overtaken,
@@ -56,8 +58,8 @@ impl Evidence {
         [self.known, self.on_trial].iter().flatten().any(|it| is_same(it, process))
     }
 
-    /// Checks an introduction, made after `began`, for a rollback. `acknowledged` is the last committed entry that its node
-    /// has acknowledged to this leader.
+    /// Checks whether another node's introduction shows that it was rolled back. The introduction was made after `began`. If
+    /// this node leads, `acknowledged` is the last committed entry that the other node has acknowledged to it.
     pub fn weigh(&self, other: &Introduction, acknowledged: Option<LogId>, began: Instant) -> Weight {
         let next = &other.process;
         let is_newer = self.changed_at.is_some_and(|at| at >= began);
@@ -68,13 +70,15 @@ impl Evidence {
             return Weight::UpToDate;
         };
         let is_behind = if next.boot == known.boot {
-            // A virtual machine that resumes from an old snapshot keeps its boot ID, and its log may regrow, so its commits count too.
+            // A virtual machine that resumes from an old snapshot keeps its boot ID, and its log may grow back. So its commit
+            // position is compared too.
             let committed = other.testimony.as_ref().map(|it| it.committed.map(|position| position.log_id));
             let committed =
                 committed.filter(|_| self.has_told).map(|log| DurablePosition { log, ..next.reached });
             [Some(next.reached), committed].iter().flatten().any(|now| now.lacks(&known.reached))
         } else {
-            // Once a process is accepted, it may acknowledge more than its introduction says.
+            // `acknowledged` is ignored for a process that is already accepted, which may have acknowledged more since it made
+            // its introduction.
             let acknowledged =
                 DurablePosition { log: acknowledged.filter(|_| !self.has_accepted(next)), vote: None };
             next.starts <= known.starts
@@ -85,7 +89,8 @@ impl Evidence {
         if is_behind { Weight::Behind(known) } else { Weight::UpToDate }
     }
 
-    /// Records an accepted process. One that is still asking or disputed may be a copy, so it does not replace the known one yet.
+    /// Records an accepted process of the other node. A process in the stage `Asking` or `Disputed` may run on a copied data
+    /// directory, so it does not replace `known` yet.
     pub fn accept(&mut self, other: &Introduction, began: Instant, now: Instant) {
         let is_known = self.known.is_some_and(|known| is_same(&known, &other.process));
         if is_known || other.testimony.as_ref().is_some_and(|it| it.stage.waits()) {
@@ -95,7 +100,7 @@ impl Evidence {
         self.changed_at = Some(now);
     }
 
-    /// Notes a process that replaces the known one only once it says how far it has got.
+    /// Records an accepted process provisionally. It replaces `known` only once it reports its durable position.
     pub fn accept_on_trial(&mut self, next: Process, began: Instant, now: Instant) {
         let before = self.on_trial;
         if self.known.is_some_and(|known| is_same(&known, &next)) {
@@ -122,7 +127,8 @@ impl Evidence {
                 known.incarnation == on_trial.incarnation && on_trial.reached.lacks(&known.reached)
             };
             match self.known.filter(is_overtaken) {
-                // The known process has got further than the new one, which may run on a copy and so does not replace it.
+                // The known process has got further than the new process. The new one may run on a copied data directory, so it
+                // is not adopted.
                 Some(original) => return original.reached,
                 None => self.replace(on_trial),
             }
@@ -154,8 +160,8 @@ fn is_same(one: &Process, other: &Process) -> bool {
     (one.incarnation, one.boot) == (other.incarnation, other.boot)
 }
 
-/// Whether a process runs on a copy from before `known` started. Restarts let such a copy catch up in the number of starts,
-/// but its `boots` lack the boot ID of `known`.
+/// Whether the process `next` runs on a copy of the data directory that was made before the process `known` started. Restarts
+/// let such a copy catch up in the number of starts, but its recent boot IDs (`boots`) lack the boot ID of `known`.
 fn is_forgotten(known: &Process, next: &Process, boots: &[u64]) -> bool {
     let starts_ago = next.starts.checked_sub(known.starts).and_then(|ago| usize::try_from(ago).ok());
     starts_ago.and_then(|ago| boots.get(ago)).is_some_and(|boot| *boot != known.boot)

@@ -1,4 +1,5 @@
-//! What a node reports about rollbacks and about other histories. No advice erases a data directory.
+//! The findings that a node reports about rolled-back data directories and diverged histories. None of their advice erases a
+//! data directory.
 
 use std::path::Path;
 
@@ -15,10 +16,12 @@ pub const NODE_ROLLED_BACK: &str = "node_rolled_back";
 /// The code of the finding of a node that holds writes which its cluster lacks.
 pub const NODE_DIVERGED: &str = "node_diverged";
 
-/// The code of the finding that names the directory to recover.
+/// The code of the finding that too many voters were rolled back to form a quorum. It names the node on which to run `aspen-node
+/// recover`.
 pub const TOO_MANY_ROLLED_BACK: &str = "too_many_rolled_back";
 
-/// What to do about a machine that runs in another cluster. The two IDs show whether a recovery has separated the clusters.
+/// The advice for the operator about a machine that runs in another cluster. It depends on whether `aspen-node recover` has
+/// split the two clusters, which their IDs show.
 pub(crate) fn other_cluster_action(own: Option<ClusterId>, theirs: ClusterId) -> &'static str {
     if own.is_some_and(|own| own.is_related_to(theirs)) { AFTER_RECOVERY_ACTION } else { UNRELATED_ACTION }
 }
@@ -61,7 +64,7 @@ pub fn rolled_back(node_id: NodeId) -> String {
     format!("the data directory of node {node_id} was rolled back")
 }
 
-/// What shows that a node's data directory was rolled back.
+/// Describes, for a message, how `witness` knows that the data directory of `node_id` was rolled back.
 pub fn shown_by(witness: NodeId, node_id: NodeId) -> String {
     match witness == node_id {
         true => "its original has run on since it was copied".to_owned(),
@@ -117,9 +120,11 @@ impl Participation {
         self.too_many_rolled_back(own).into_iter().chain(exclusion).chain(differing).chain(foreign).collect()
     }
 
-    /// Names the directory to recover if the voters that are not proven rolled back are no majority, and so cannot assign new IDs.
+    /// Returns a finding if so many voters were rolled back that the rest are no majority, and so cannot assign them new IDs.
+    /// The finding names the node on which to run `aspen-node recover`.
     fn too_many_rolled_back(&self, own: &Own) -> Option<Finding> {
-        // A barred node adopts no proofs against the others, so what each says about itself counts too.
+        // A node also counts as rolled back if it says so itself, because this node adopts no proofs against others once it is
+        // barred itself.
         let is_barred = |other: &&Introduction| {
             self.is_barred(other) || other.testimony.as_ref().is_some_and(|it| it.stage == Stage::Barred)
         };
@@ -132,7 +137,8 @@ impl Participation {
         barred.sort_unstable();
         // This node's membership may be outdated, so no recovery is advised while another node reports a working leader.
         let is_served = self.testimonies().any(|(_, it)| it.prospect == Prospect::Serves);
-        // A sole voter gets no advice to recover: only a newer history can bar it, and that one may be served without its knowledge.
+        // A sole voter is not advised to recover. Only a newer history can prove its rollback, and other nodes may serve that
+        // history without its knowledge.
         if own.is_quorum(|voter| !barred.contains(&voter))
             || is_served
             || own.has_leader

@@ -1,16 +1,18 @@
-//! The state machine that says whether this node takes part in its cluster, and with whom.
+//! The state machine that decides whether this node votes and serves in its cluster, and which peers it accepts.
 //!
 //! ```text
 //! asking -> deferring <-> member          any state -> barred | diverged
 //!    `--> disputed --^
 //! ```
 //!
-//! Its state is what it has heard, and its [`Stage`] follows from that. `meeting` has the steps for an introduction, and
-//! `elections` those for votes.
+//! It keeps what other nodes have reported, and derives its [`Stage`] from that. A node is barred if its data directory is
+//! proven to be rolled back, and diverged if it holds writes that its cluster lacks. `meeting` handles another node's
+//! introduction, and `elections` handles votes.
 //!
 //! # Invariants
-//! - [`Action::Store`] follows each change of the proofs. A proof holds, and is passed on, even if the disk never takes it.
-//! - An exclusion neither ends nor changes within a process. Only a divergence ends at all, with the next start.
+//! - [`Action::Store`] follows each change of the proofs of rollbacks. A proof holds, and is passed on, even if writing it to
+//!   disk fails.
+//! - A barred or diverged node stays so until its process exits. Only a diverged node can take part again, after its next start.
 //! - A barred node records no position of another node, and adopts no proof against one. What it knew before still counts.
 
 mod elections;
@@ -36,7 +38,8 @@ use super::comparison::Outcome;
 use super::evidence::Evidence;
 use super::testimony::{Introduction, Prospect, Response, Stage, Testimony};
 
-/// The most proofs of rollbacks that a node keeps. A barred node stores the proof against itself, so the others need only recent ones.
+/// The maximum number of rollback proofs that a node keeps. A rolled-back node stores the proof against itself, so the others
+/// need only recent proofs.
 const PROOFS_MAX_COUNT: usize = 16;
 
 /// The times that the decisions depend on.
@@ -51,13 +54,14 @@ pub struct Timing {
 }
 
 impl Timing {
-    /// How long another node's answer stays valid. A round of questions to the others takes up to `ask`, and one round may fail.
+    /// How long another node's answer stays valid. One poll of the other nodes takes up to `ask`, and the answer must outlast
+    /// one failed poll.
     fn fresh(&self) -> Duration {
         self.ask * 5 / 2
     }
 }
 
-/// What this node holds and hears at the moment of an event.
+/// This node's own log, membership and contact with a leader, at the moment of an event.
 #[derive(Clone, Debug)]
 pub struct Own {
     /// The time of the event.
@@ -74,15 +78,15 @@ pub struct Own {
     pub membership: Arc<StoredMembership>,
     /// The entry of the last committed membership.
     pub committed_membership: Option<LogId>,
-    /// Whether Raft takes it for the leader.
+    /// Whether this node's Raft is in the leader state.
     pub leads: bool,
     /// Whether it leads a majority, or has lately heard a leader.
     pub has_leader: bool,
-    /// Whether it has applied all that a leader had committed at some time since its start.
+    /// Whether this node has caught up with a leader at least once since its start, by applying all that the leader had committed.
     pub has_caught_up: bool,
     /// Whether this node's disk is healthy enough for it to campaign, at least as a last resort.
     pub is_electable: bool,
-    /// When Raft last heard each follower of this leader, or the leader of this follower.
+    /// On a leader, when Raft last heard from each follower. On a follower, when it last heard from the leader.
     pub heard_at: BTreeMap<NodeId, Instant>,
 }
 
@@ -110,13 +114,14 @@ impl Own {
 pub enum Event<'a> {
     /// Time has passed.
     Tick,
-    /// A round of questions has ended: every known node has answered or timed out.
+    /// A poll of the other nodes has ended: every known node has answered or timed out.
     Asked,
     /// A node has introduced itself.
     Met(&'a Meeting<'a>),
-    /// A node has answered that this one belongs to another cluster.
+    /// The node with this key and ID has answered that it is in a different cluster than this node.
     Foreign(PublicKey, NodeId, ClusterId),
-    /// A member of a release before 0.1.4 has refused this node as rolled back. It has compared no histories, so that is no proof.
+    /// A member that runs a release before 0.1.4 has refused this node as rolled back. Such a member compares no histories, so
+    /// its refusal is no proof.
     Refused(NodeId),
     /// Another node's process reports its durable position.
     Told {
@@ -131,9 +136,9 @@ pub enum Event<'a> {
     Reminded(NodeId, DurablePosition),
     /// This node has compared its log with that of a leader.
     Compared(PublicKey, NodeId, Outcome),
-    /// The members have begun or ceased to reject this node as a removed one.
+    /// The members have begun (`true`) or ceased (`false`) to reject this node because it was removed from the cluster.
     Removed(bool),
-    /// A leader has found that another process runs under this node's ID, and takes part.
+    /// A leader has found that this node runs on a copy: another process with the same node ID takes part in the cluster.
     Copy,
 }
 
@@ -159,7 +164,7 @@ pub enum Action {
 pub(super) struct Witnessed {
     pub introduction: Introduction,
     pub at: Instant,
-    /// Since when it has said that it reaches no majority.
+    /// Since when the other node has been reporting that it reaches no majority.
     no_quorum_since: Option<Instant>,
     /// When it was last found to have committed other entries than this node.
     differed_at: Option<Instant>,
@@ -181,7 +186,8 @@ pub struct Participation {
     started_at: Instant,
     stage: Stage,
     has_asked: bool,
-    /// The voters, named by the leader, whose answers let this starting node stop waiting for the remaining nodes.
+    /// The voters that this starting node must hear from, as the leader has named them. Once they have answered, it stops
+    /// waiting for the other nodes.
     awaited: Option<BTreeSet<NodeId>>,
     has_caught_up: bool,
     deferring_since: Option<Instant>,
@@ -193,14 +199,16 @@ pub struct Participation {
     untold: BTreeSet<PublicKey>,
     evidence: BTreeMap<PublicKey, Evidence>,
     pub(super) witnessed: BTreeMap<PublicKey, Witnessed>,
-    /// The IDs under which a process has lately agreed with this node's history, and when it last did.
+    /// For each node ID, when a process with that ID last agreed with this node's history. Old entries expire.
     pub(super) agreed_at: BTreeMap<NodeId, Instant>,
-    /// The known keys that have lately spoken for another cluster.
+    /// The known keys whose nodes have lately answered as members of another cluster, each with its node ID, that cluster and
+    /// the time.
     pub(super) foreign: BTreeMap<PublicKey, (NodeId, ClusterId, Instant)>,
 }
 
 impl Participation {
-    /// Begins with what the data directory has stored. A node without a log has nothing to ask about.
+    /// Creates the state machine from the stored proofs and the remembered processes of other nodes. A node without a log skips
+    /// the initial poll of the others, which checks for a rollback.
     pub fn new(own: &Own, timing: Timing, stored: Proofs, processes: Vec<(PublicKey, Process)>) -> Self {
         let is_own =
             stored.owner == own.introduction.cluster_id.map(|cluster_id| (cluster_id, own.node_id()));
@@ -248,7 +256,8 @@ impl Participation {
                 let furthest = self.evidence.get_mut(&key).map(|it| it.advance(boot, reached, own.now));
                 last.push(Action::Remind(furthest.unwrap_or(reached)));
             }
-            // A power cut may lower the stored commit index, so the end of the log is compared instead.
+            // The position that this node once reported is compared with the end of its log, and not with its commit index,
+            // which a power cut may lower.
             Event::Reminded(by, furthest) if own.introduction.process.reached.lacks(&furthest) => {
                 self.bar_itself(own, by);
             }
@@ -276,8 +285,8 @@ impl Participation {
 
     /// Lets a diverged node take part again after its next start, unless its data directory is proven to be rolled back.
     ///
-    /// The node forgets the positions that other nodes have reported. Those from an abandoned history would make the members look
-    /// rolled back, and barring them would save no write, because a quorum has all that this node holds.
+    /// The node also forgets the positions that other nodes have reported. Positions from an abandoned history would make the
+    /// members look rolled back. Excluding those members would save no write, because a quorum has all that this node holds.
     pub fn end_divergence(&mut self) {
         if self.stage == Stage::Diverged {
             self.has_divergence_ended = true;
@@ -290,7 +299,8 @@ impl Participation {
         let mut proofs = self.proofs.clone();
         if let Some((_, own)) = proofs.owner.filter(|_| self.has_divergence_ended) {
             proofs.exclusion = None;
-            // Under release 0.1.4, a diverged node makes proofs against intact members, from what it saw of the other history.
+            // Drops this node's own proofs against other nodes. Under release 0.1.4, a diverged node makes such proofs against
+            // intact members, from what it saw of the other history.
             proofs.known.retain(|proof| proof.witness != own || proof.node_id == own);
         }
         proofs
@@ -301,7 +311,7 @@ impl Participation {
         &self.proofs
     }
 
-    /// The last process that each key has taken part with, to be stored from time to time.
+    /// For each other node's key, the last process that has taken part in the cluster. The caller stores these from time to time.
     pub fn processes(&self) -> impl Iterator<Item = (PublicKey, Process)> {
         self.evidence.iter().filter_map(|(key, evidence)| Some((*key, evidence.known?)))
     }
@@ -311,7 +321,8 @@ impl Participation {
         self.evidence.get(key)?.latest()
     }
 
-    /// Whether neither this node nor the last accepted process of a key is barred.
+    /// Whether the node with this key may stay connected: this node is not excluded, and that node's last accepted process is
+    /// not proven to be rolled back.
     pub fn still_accepts(&self, key: &PublicKey) -> bool {
         let Some(process) = self.process_of(key) else { return !self.stage.is_excluded() };
         let introduction =
@@ -325,7 +336,7 @@ impl Participation {
             && !introduction.is_some_and(|it| self.is_barred(it))
     }
 
-    /// Whether each round of questions goes to all known nodes, and not only to the members that are not connected.
+    /// Whether each poll for introductions goes to all known nodes, and not only to the members that are not connected.
     pub fn asks_all(&self) -> bool {
         !self.has_caught_up || self.stage != Stage::Member
     }
@@ -369,8 +380,10 @@ impl Participation {
         self.proofs.known.iter().any(|proof| other.is_bound_by(proof))
     }
 
-    /// Whether this node may learn facts that could accuse other nodes. It may not if it is barred, or if one of `proofs` is about to
-    /// bar it: it may be a copy in a restore drill, and what the other copies do there says nothing about their originals.
+    /// Whether this node may record positions and proofs that could show other nodes to be rolled back.
+    ///
+    /// It may not if it is proven to be rolled back itself, or if one of `proofs` is about to prove that. It may then be a copy
+    /// in a test of a restore, and what the other copies do there says nothing about their originals.
     fn may_learn(&self, own: &Own, proofs: &BTreeSet<Proof>) -> bool {
         #[cfg(madsim)]
         if planted::has(Bug::BarredNodeAccuses) || planted::has(Bug::BarredNodeVotes) {
@@ -396,15 +409,18 @@ impl Participation {
         }
         self.forget_old_proofs(own);
         let has_answered = |id: &NodeId| self.witnessed.values().any(|it| it.introduction.node_id == *id);
-        // A starting node waits one heartbeat even for the voters that the leader found unresponsive, which may have just returned.
+        // A starting node waits at least one heartbeat interval, because voters that the leader found unresponsive may have just
+        // returned.
         self.has_asked |= own.now >= self.started_at + self.timing.heartbeat
             && self.awaited.as_ref().is_some_and(|awaited| awaited.iter().all(has_answered));
         self.has_caught_up |= own.has_caught_up && self.has_asked;
         if own.has_leader {
-            // A majority agrees with this node, but a follower does not know which voters form it.
+            // Having a leader shows that a majority agrees with this node. A follower does not know which voters form it, so all
+            // count as agreeing.
             self.agreed_at.extend(own.membership.voter_ids().map(|voter| (voter, own.now)));
         }
-        // The check waits for the first round of answers, because nodes on copied directories may answer before the real voters do.
+        // The check for divergence waits for the first poll to end, because nodes on copied data directories may answer before
+        // the real voters do.
         if self.has_asked {
             self.stop_if_outvoted(own);
         }
@@ -422,22 +438,26 @@ impl Participation {
             self.stage = Stage::Member;
         }
         if own.has_leader {
-            // The time limit for yielding to a voter with a longer log restarts: catching up can outlast it, and the next
-            // election needs all of it.
+            // Resets the time limit for yielding to a voter with a longer log. Catching up can take longer than that limit, and
+            // the next election needs the full time.
             self.deferring_since = None;
         } else if self.stage == Stage::Deferring {
             self.deferring_since.get_or_insert(own.now);
         }
     }
 
-    /// Excludes this node as diverged if a node with other committed entries serves, and the voters that do not differ are no majority.
-    /// A voter does not count as differing if a process with its ID has lately agreed with this node: the other may run on a copy.
+    /// Excludes this node as diverged if the cluster has gone on without it: a node with different committed entries is serving,
+    /// and too many voters differ from this node to leave it a majority.
+    ///
+    /// A voter does not count as differing if any process with its ID has lately agreed with this node, because the differing
+    /// process may run on a copy.
     fn stop_if_outvoted(&mut self, own: &Own) {
         #[cfg(madsim)]
         if planted::has(Bug::CopiesOutvote) {
             self.agreed_at.clear();
         }
-        // A node with an older membership may be a rolled-back sole voter, which stops once it has heard this node.
+        // A serving node with an older membership does not count. It may be a rolled-back sole voter, which stops once it has
+        // heard from this node.
         let index = |membership: Option<LogId>| membership.map(|it| it.index);
         let serving = self.differing().find(|(_, it)| {
             it.prospect == Prospect::Serves && index(it.membership) >= index(own.committed_membership)
@@ -484,7 +504,8 @@ impl Participation {
         self.proofs.known.insert(proof);
     }
 
-    /// Keeps the proofs within their limit. Those against removed nodes go first, then those of the node that has most.
+    /// Drops proofs of rollbacks until their number is within the limit. Proofs against removed nodes go first, then those
+    /// against the node that has the most.
     fn forget_old_proofs(&mut self, own: &Own) {
         let known = &mut self.proofs.known;
         while known.len() > PROOFS_MAX_COUNT {

@@ -1,4 +1,5 @@
-//! What a node says about itself in each hello and in each statement.
+//! What a node reports about itself so that peers can detect rollbacks. It sends this in each hello, and in each poll for
+//! rollbacks and recoveries.
 //!
 //! These types travel between nodes: fields and variants are only added at the end.
 
@@ -27,8 +28,8 @@ pub struct Introduction {
 }
 
 impl Introduction {
-    /// Whether a proof of a rollback bars this data directory: the refused process (`proof.boot`) has run on it, and the process that
-    /// the proof's author remembered (`proof.known_boot`) has not run on it since.
+    /// Whether `proof` shows that this node's data directory was rolled back. It does if the refused process (`proof.boot`) has
+    /// run on the directory, and the process that the proof's author remembered (`proof.known_boot`) has not run on it since.
     pub(super) fn is_bound_by(&self, proof: &Proof) -> bool {
         let mut boots = [self.process.boot].into_iter().chain(self.boots.iter().copied());
         let newest = boots.find(|boot| [proof.boot, proof.known_boot].contains(boot));
@@ -60,13 +61,15 @@ pub struct Testimony {
 /// The states of [`super::participation::Participation`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
-    /// It has just started, and asks the others. It neither votes, campaigns nor acknowledges entries.
+    /// The node has just started, and polls the others to learn whether it was rolled back. It neither votes, campaigns nor
+    /// acknowledges entries.
     Asking,
-    /// A member takes it for a copy or for rolled back, without a proof. It neither votes, campaigns nor acknowledges entries.
+    /// A member suspects, without a proof, that the node is a copy or was rolled back. The node neither votes, campaigns nor
+    /// acknowledges entries.
     Disputed,
-    /// A voter with a longer log can win the election. It follows a leader, but does not campaign.
+    /// The node yields to a voter that has a longer log and can win the election. It follows a leader, but does not campaign.
     Deferring,
-    /// It takes part.
+    /// The node takes part in the cluster without restrictions.
     Member,
     /// Its data directory was rolled back.
     Barred,
@@ -92,7 +95,7 @@ impl Stage {
         matches!(self, Self::Asking | Self::Disputed)
     }
 
-    /// Whether this process never takes part again.
+    /// Whether the node is excluded from its cluster until this process exits, because it was rolled back or has diverged.
     pub fn is_excluded(self) -> bool {
         matches!(self, Self::Barred | Self::Diverged)
     }
@@ -122,11 +125,12 @@ pub struct Response {
     pub lead: Option<Lead>,
 }
 
-/// Whom a starting node must hear before it follows the leader that says this.
+/// A leader's instruction to a starting node: which voters that node must hear from before it follows the leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Lead {
     /// The starting node need not wait for any voter, because a majority follows the leader without it.
     HasQuorum,
-    /// The node must hear these voters. The other voters were already unresponsive while its previous process followed this leader.
+    /// The starting node must hear from these voters. The other voters were already unresponsive while its previous process
+    /// followed this leader.
     Awaits(BTreeSet<NodeId>),
 }

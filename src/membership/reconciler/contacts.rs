@@ -1,8 +1,8 @@
-//! Decides how each member answers the leader, and whether it has caught up.
+//! Classifies each member by whether it responds to the leader, and whether it has caught up.
 //!
 //! # Invariants
-//! A member has caught up if it has applied the commit index of a few seconds ago, and has disk space. No count of entries
-//! decides that, because a few entries can hold all the data.
+//! A member has caught up if it has applied the commit index of a few seconds ago, and has disk space. Its lag is not measured
+//! in entries, because a few entries can hold all the data.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -21,7 +21,8 @@ pub const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(3);
 /// A voter that comes and goes would weaken the quorum.
 const PROMOTION_AFTER: Duration = Duration::from_secs(3);
 
-/// Time without an answer after which a member is silent, unless two election timeouts are longer. Silence alone removes nobody.
+/// Time without an answer after which a member counts as unresponsive. Two election timeouts apply instead if they are longer.
+/// No member is removed only because it is unresponsive.
 const SILENT_AFTER: Duration = Duration::from_secs(3);
 
 /// What the leader observes at one moment.
@@ -56,7 +57,8 @@ pub struct Contacts {
 
 struct Known {
     since: Duration,
-    /// The commit index when the leader first saw this member. The member must reach it, however recently it was written.
+    /// The commit index when the leader first saw this member. The member counts as caught up only once it has reached this
+    /// index, however recent the entry is.
     first_index: u64,
     caught_up_since: Option<Duration>,
 }

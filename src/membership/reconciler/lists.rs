@@ -1,8 +1,9 @@
 //! What the voters' configured member lists (`peers` or `initial_cluster`) say about each machine.
 //!
 //! # Invariants
-//! - A voter without a list abstains. One that runs and has not reported prevents every removal.
-//! - A member that lists had dropped before this program ran is never recorded as declared, so an upgrade removes nobody.
+//! - A voter without a list abstains. A running voter that has not reported its settings prevents every removal.
+//! - A member that the lists had already dropped before the upgrade to this version is never recorded as declared. So an upgrade
+//!   removes no member.
 
 use aspen_model::{Declaration, Listed, PublicKey};
 use aspen_store::mvcc::machine::Machine;
@@ -48,7 +49,8 @@ impl View {
         self.voting().all(|voter| voter.declaration.is_some() || voter.contact == Contact::Silent)
     }
 
-    /// The entry by which most voters' member lists name this key directly. A host name that has led to the key does not count.
+    /// Returns the list entry for `key`, if most voters' member lists name that key directly. An entry with a host name that has
+    /// led to the key does not count.
     pub fn declared_key(&self, key: PublicKey) -> Option<&Listed> {
         let is_it = |listed: &Listed| listed.host.is_none() && listed.public_key == Some(key);
         let (with, without) = self.support(key, is_it);
@@ -56,12 +58,13 @@ impl View {
         listed.filter(|_| with > without && self.has_all_reports())
     }
 
-    /// Whether other voters have lists, and none of them has the member.
+    /// Whether the member is missing from the member lists of all other voters, of which at least one has a list.
     pub fn is_unlisted(&self, member: &Seen) -> bool {
         matches!(self.support(member.key(), |listed| member.is(listed)), (0, 1..))
     }
 
-    /// Whether a member was declared, and all other reachable voters, who are a majority, have dropped it.
+    /// Whether the member was once in the configured member lists, and all other reachable voters have taken it off theirs. The
+    /// voters that have done so, which may include the member itself, must be a majority.
     pub fn is_dropped(&self, member: &Seen) -> bool {
         let (_, without) = self.support(member.key(), |listed| member.is(listed));
         let itself = usize::from(self.votes(member) && member.agrees_to_leave());
@@ -77,8 +80,8 @@ impl View {
             && without + itself > self.voters.len() / 2
     }
 
-    /// The largest number of voters that any voter's configured member list names. The lists of dropped voters are ignored. A voter
-    /// that is recorded as declared counts itself, even if its own list omits it.
+    /// The largest number of voters that any voter's configured member list names. The lists of voters that the others have
+    /// dropped are ignored. A voter that was once listed is added to the count of its own list, if that list omits it.
     pub fn declared_count(&self) -> Option<usize> {
         let staying = self.voting().filter(|voter| !self.is_dropped(voter));
         let itself = |voter: &Seen| usize::from(voter.machine.entry.is_some() && voter.agrees_to_leave());
@@ -86,13 +89,15 @@ impl View {
         staying.filter_map(|voter| Some(to_vote(voter.list()?) + itself(voter))).max()
     }
 
-    /// Whether an entry stands for a permanent learner. A machine that has not joined, or joins again, may yet want a vote.
+    /// Whether a list entry names a permanent learner. False if its machine has not joined or is joining again, because it may
+    /// yet want a vote.
     fn names_a_learner(&self, listed: &Listed) -> bool {
         let mut members = self.members.values().filter(|member| member.is(listed)).peekable();
         members.peek().is_some() && members.all(|member| self.is_permanent_learner(member))
     }
 
-    /// Whether a member is meant to stay a learner, unlike a voter that is being removed or heals, or a successor that awaits its vote.
+    /// Whether a member is meant to stay a learner. False for a voter that is being removed or is getting a new ID, and for a
+    /// replacement that awaits its vote.
     fn is_permanent_learner(&self, member: &Seen) -> bool {
         let is_changing =
             self.departures.iter().any(|(old, new)| *old == member.id || *new == Some(member.id));
@@ -122,11 +127,12 @@ impl View {
         if self.admitted_by_list.contains(&member.id) {
             machine.entry.get_or_insert_with(|| member.key().to_string());
         }
-        // The member's own list is searched first, because the others map its host name to the previous key until that is removed.
+        // The member's own list is searched first. The other members map its host name to the machine's previous key until that
+        // key is removed.
         let listed =
             member.declaration.iter().chain(self.declarations()).find_map(|it| it.listing(member.key()));
         match &member.declaration {
-            // A dropped member no longer finds its name in its list, so the recorded name stays.
+            // A member that was dropped from the lists no longer finds its name in its own list, so its recorded name is kept.
             Some(_) if self.is_dropped(member) && !machine.name.is_empty() => {}
             Some(declaration) => machine.name.clone_from(&declaration.name),
             None if machine.name.is_empty() => {

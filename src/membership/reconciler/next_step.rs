@@ -1,9 +1,10 @@
-//! The next step towards the membership that is declared or was requested, as a pure function of the leader's view.
+//! Chooses the next step towards the declared or requested membership, as a pure function of the leader's view.
 //!
 //! # Invariants
-//! - Silence alone removes nobody: the member's machine has joined again, or the lists have dropped it.
-//! - A dropped voter leaves only in exchange for a declared learner, or while more declared members vote than are listed. So
-//!   a mistyped entry removes nobody, and only a shorter list lowers the number of failures that the cluster survives.
+//! - No member is removed only because it is unresponsive. Its machine must have joined again, or the configured member lists
+//!   must have dropped it.
+//! - A dropped voter leaves only in exchange for a declared learner, or while more declared members vote than are listed. So a
+//!   mistyped entry removes no member, and only a shorter list lowers the number of failures that the cluster survives.
 //! - After a promotion to three or more voters, the cluster survives the loss of the promoted node.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +17,7 @@ use super::step::{Step, Why};
 use super::verdict::{self, HEALINGS_FREE_COUNT};
 use super::view::{Contact, Seen, View};
 
-/// Host names that many machines have after their installation.
+/// Default host names of freshly installed systems. Many machines share them, so they do not identify a machine.
 const DEFAULT_HOST_NAMES: [&str; 10] = [
     "",
     "localhost",
@@ -30,7 +31,7 @@ const DEFAULT_HOST_NAMES: [&str; 10] = [
     "raspberrypi",
 ];
 
-/// The step that is due, and what else the reconciler waits for.
+/// Returns the membership step that is due, if any, and findings that tell the operator what the reconciler waits for.
 pub fn next_step(view: &View) -> (Option<Step>, Vec<Finding>) {
     let mut plan = Plan { view, findings: Vec::new(), successors: BTreeSet::new() };
     let steps = [plan.completion(), plan.superseded(), plan.dropped(), plan.promotion()];
@@ -85,7 +86,8 @@ impl<'a> Plan<'a> {
         view.departures.iter().find_map(|(old, successor)| {
             let old = view.members.get(old)?;
             let remove = |new| Some(Step::Remove { old: vec![old.id], new, why: Why::Requested });
-            // A voter without a successor: the removal was interrupted before it changed anything.
+            // A removal without a successor is completed only if the member has lost its vote. Otherwise it was interrupted
+            // before it changed anything.
             let Some(new) = successor else { return remove(None).filter(|_| !view.votes(old)) };
             let new = view.members.get(new)?;
             if view.votes(new) {
@@ -194,7 +196,8 @@ impl<'a> Plan<'a> {
         #[cfg(madsim)]
         let excess = if planted::has(Bug::RemovedBeforeSuccessor) { ready.len() } else { excess };
         let old: Vec<NodeId> = ready.iter().take(excess).map(|old| old.id).collect();
-        // The operator may switch off a dropped voter at any time, so the rest must not depend on one.
+        // The operator may switch off a dropped voter at any time, so the voters that stay must form a majority without any
+        // dropped voter.
         let staying = view.voting().filter(|voter| voter.answers() && !view.is_dropped(voter)).count();
         let (until, action) = if old.is_empty() {
             ("a declared machine takes its place", "start the new machine, or correct the list")
@@ -240,7 +243,7 @@ impl<'a> Plan<'a> {
         None
     }
 
-    /// Reports the differences between the lists and the membership that no step removes.
+    /// Adds findings for the mismatches that no step resolves: listed machines that are not members, and members that are not listed.
     fn report_lists(&mut self) {
         let view = self.view;
         let setting = self.view.setting();
@@ -275,8 +278,11 @@ impl<'a> Plan<'a> {
     }
 }
 
-/// Whether `new` runs on the machine of `old`. Their entries in the member lists decide, if both have one. Otherwise `new` must be the
-/// only responsive member with the name or the addresses of `old`, while `new` awaits its vote or `old` is marked for removal.
+/// Whether the members `old` and `new` run on the same machine.
+///
+/// If both have an entry in the configured member lists, the entries must be equal. Otherwise two conditions must hold: `new` is
+/// the only responsive member with the name or the addresses of `old`, and either `new` awaits its vote or `old` is marked for
+/// removal.
 fn is_same_machine(view: &View, old: &Seen, new: &Seen) -> bool {
     if let (Some(one), Some(other)) = (&old.machine.entry, &new.machine.entry) {
         return one == other;

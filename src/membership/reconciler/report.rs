@@ -12,13 +12,13 @@ pub struct Report {
     pub condition: Condition,
 }
 
-/// A member's applied index and disk status, as it has reported them. A missing value counts as neither behind nor full, because a
-/// report may time out on a link that is busy with the log.
+/// A member's applied index and disk status, as it has reported them. If a value is missing, the member counts as neither behind
+/// nor out of space, because its report may have timed out on a link that is busy replicating the log.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Condition {
     pub applied_index: Option<u64>,
     pub disk: Option<DiskStatus>,
-    /// Whether it has the finding [`NO_DISK_SPACE`]. A disk that is not full may be too small for a snapshot.
+    /// Whether the member reports the finding [`NO_DISK_SPACE`]. It can do so without a full disk, if a snapshot does not fit.
     pub refuses_data: bool,
 }
 
@@ -30,7 +30,7 @@ impl From<&NodeReport> for Report {
             disk: report.disk,
             refuses_data: vitals.is_some_and(|it| it.findings.iter().any(|it| it.code == NO_DISK_SPACE)),
         };
-        // An older release declares nothing.
+        // A member that runs an older release sends no declaration, and gets the empty default.
         Self { declaration: vitals.and_then(|it| it.declaration.clone()).unwrap_or_default(), condition }
     }
 }
@@ -41,14 +41,14 @@ impl Condition {
         self.applied_index.is_some_and(|applied| applied < index)
     }
 
-    /// Whether the member's disk would refuse writes that the leader's accepts. A cluster whose disks are all full must still be able
-    /// to heal.
+    /// Whether the member's disk would refuse writes that the leader's disk accepts. The test is relative to the leader, so that
+    /// a cluster whose disks are all full can still replace members.
     pub fn lacks_space(&self, leader: &DiskStatus) -> bool {
         self.refuses_data || self.disk.is_some_and(|disk| fullness(&disk) > fullness(leader))
     }
 }
 
-/// How many kinds of writes a disk refuses: those that add data, and then deletes too.
+/// Ranks a disk by what it refuses: 0 for nothing, 1 for writes that add data, and 2 for deletes too.
 fn fullness(disk: &DiskStatus) -> u8 {
     match disk.state {
         DiskState::Well | DiskState::Slow => 0,

@@ -8,7 +8,8 @@ use aspen_store::mvcc::machine::Machine;
 use super::view::View;
 use crate::application::{Cause, returns_to_vote};
 
-/// The number of healings whose times are kept for a machine. The pause between healings stops growing at that number.
+/// How many times are kept at which a machine has replaced its node ID (healed). The pause between two healings stops growing at
+/// this number.
 pub(super) const HEALINGS_KEPT_COUNT: usize = 7;
 
 /// One step of the reconciler.
@@ -31,11 +32,11 @@ pub enum Step {
 pub enum Why {
     /// The replicated state records a request to remove or replace the member.
     Requested,
-    /// Its machine has applied for a new ID under the same key.
+    /// The member's machine has asked for a new node ID, and has the same key as before.
     Applied(Cause),
-    /// Its machine has applied under a new key.
+    /// The member's machine has asked for a new node ID, and has a new key.
     NewKey,
-    /// It is silent, and its machine has joined again as this node.
+    /// The member is unresponsive, and its machine has joined again with this node ID.
     Superseded(NodeId),
     /// The voters' configured member lists no longer name the member.
     Dropped,
@@ -71,7 +72,8 @@ impl Step {
         }
     }
 
-    /// The records to commit before this step, so that the next leader knows that no operator has removed these members.
+    /// The machine records to commit before this step. They tell the next leader that the reconciler, and no operator, has
+    /// removed these members.
     pub fn records(&self, view: &View) -> Vec<(PublicKey, Machine)> {
         let Self::Remove { old, why, .. } = self else { return Vec::new() };
         let mut records = Vec::new();
@@ -80,7 +82,8 @@ impl Step {
             let mut healed_at_ms = [&old.machine.healed_at_ms[..], &[view.now_ms]].concat();
             healed_at_ms.drain(..healed_at_ms.len().saturating_sub(HEALINGS_KEPT_COUNT));
             match why {
-                // An earlier attempt has recorded this healing, and may already have made the member a learner.
+                // An earlier attempt has recorded this change of ID, and may already have demoted the member. So the recorded
+                // wish for a vote is kept.
                 Why::Applied(_) if returns_to_vote(&machine, view.now_ms).is_some() => {}
                 Why::Applied(_) => {
                     let returns_to_vote = Some(view.votes(old) || old.wants_vote());

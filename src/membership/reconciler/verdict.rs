@@ -1,10 +1,11 @@
-//! What follows from a machine's application, as a pure function of the leader's view.
+//! The leader's decision on a machine's request for a new node ID, as a pure function of the leader's view.
 //!
 //! # Invariants
-//! - A machine is admitted only once no member has its key or the ID of its data.
-//! - A machine whose committed entries the leader's log contradicts is never admitted, so it keeps them where they are.
-//! - A machine with data is admitted only by a history that has admitted its key or its ID before.
-//! - A member is not replaced while another process answers under its ID. An applicant with data learns that it is a copy.
+//! - A machine is admitted only once no member has its key, or the node ID of its data directory.
+//! - A machine whose committed entries the leader's log contradicts is never admitted, so its files stay in place.
+//! - A machine with data is admitted only by a cluster history that has admitted its key or its ID before.
+//! - A member is not replaced while another process answers under its ID. If the asking machine has data, it is told that it is
+//!   a copy.
 //! - A key that an operator has removed returns only with a ticket and an empty data directory.
 
 use aspen_model::{Admitted, Finding, JoinRefusal, NodeId, Severity};
@@ -16,7 +17,7 @@ use super::step::{HEALINGS_KEPT_COUNT, Step, Why};
 use super::view::{Contact, Seen, View};
 use crate::application::{Application, ApplyCall, Cause, Decision, RETURNS_WITHIN_MS, returns_to_vote};
 
-/// Time within which healings count as repeated.
+/// The period over which a machine's replacements of its node ID (healings) are counted, to slow down a machine that heals repeatedly.
 const HEALINGS_WINDOW_MS: u64 = 60 * 60 * 1_000;
 
 /// How often a machine may get a new ID within `HEALINGS_WINDOW_MS` without a pause. A reinstallation may take a few attempts.
@@ -34,22 +35,23 @@ pub const COPY_ACTION: &str = "stop the copy. To let it replace its original, st
 /// What the leader's state and log say about a machine that asks for a new node ID.
 #[derive(Clone, Debug, Default)]
 pub struct Dossier {
-    /// The last ID of its key, if that was removed.
+    /// The node ID that the machine's key last had, if that member was removed.
     pub former: Option<NodeId>,
-    /// Whether the ID of its data directory was removed, under any key.
+    /// Whether the node ID in the machine's data directory belongs to a removed member, whatever key that member had.
     pub is_owner_removed: bool,
     pub machine: Option<Machine>,
-    /// Its admission, if it has redeemed a ticket that is not revoked, and is no member yet.
+    /// The machine's assigned ID and admission record, if it has redeemed a ticket that is not revoked, and is not a member yet.
     pub pending: Option<(NodeId, Admitted)>,
     pub has_open_ticket: bool,
-    /// Whether the leader's log contradicts its last committed entry.
+    /// Whether the leader's log contradicts the machine's last committed entry.
     pub has_diverged: bool,
     /// Whether the leader has committed the applicant's whole log ([`ApplyCall::whole_history`]), with the same running hash.
     pub has_same_history: bool,
 }
 
 impl Dossier {
-    /// Whether this history has admitted the applicant. One that has not may be a fork from before it joined.
+    /// Whether the leader's history has ever admitted this machine. If not, the leader's cluster may be a fork from before the
+    /// machine joined.
     fn knows_data(&self) -> bool {
         #[cfg(madsim)]
         if planted::has(Bug::HealsIntoFork) {
@@ -68,9 +70,9 @@ pub enum Verdict {
     },
     /// Take this step first, which removes the applicant's old node ID.
     Take(Step),
-    /// Tell it and the operator why it waits.
+    /// The machine must wait. Report this reason to it and to the operator.
     Wait(Finding),
-    /// Give it this answer, and tell the operator why.
+    /// Refuse the machine with this decision, and report this finding to the operator.
     Refuse(Decision, Finding),
     Answer(Decision),
 }
@@ -78,7 +80,7 @@ pub enum Verdict {
 pub fn verdict(view: &View, call: &ApplyCall, dossier: &Dossier) -> Verdict {
     let Application { joiner, cause, held, refused_boot, forbids_healing } = call.application;
     let of_key = view.members.values().find(|member| member.key() == joiner.public_key);
-    // An empty directory has its ID only from the settings.
+    // The node ID of an empty data directory is ignored, because it comes only from the settings.
     let of_data = held.owner.filter(|_| cause != Cause::Empty).and_then(|(id, _)| view.members.get(&id));
     let has_directory = |member: &Seen| {
         held.owner.is_some_and(|(id, held)| {
@@ -161,7 +163,8 @@ pub fn verdict(view: &View, call: &ApplyCall, dossier: &Dossier) -> Verdict {
         .map_or(Verdict::Take(Step::Remove { old: vec![old.id], new: None, why }), wait)
 }
 
-/// The verdict on a machine that is, or is suspected to be, diverged or a copy, and otherwise `None`. `member` has the machine's key.
+/// Decides on a machine whose data directory is, or is suspected to be, diverged or a copy. Returns `None` for any other
+/// machine. `member` is the member that has the machine's key.
 fn judge_data(
     member: Option<&Seen>,
     application: &Application,
@@ -192,10 +195,11 @@ fn judge_data(
     (application.cause == Cause::Disputed).then_some(Verdict::Answer(Decision::Member))
 }
 
-/// Whether the applicant has a member's data, and another process has answered as that member since the application arrived.
+/// Whether the machine that asks for a new ID runs on a copy of `member`: it has that member's data, and another process has
+/// answered as that member since the request arrived.
 ///
-/// The leader polls the members after it has collected the applications, so `member.declaration` cannot come from a process that had
-/// exited before the applicant started.
+/// The leader polls the members after it has collected the requests. So `member.declaration` cannot come from a process that had
+/// exited before the asking process started.
 fn is_copy_of(member: &Seen, application: &Application) -> bool {
     let Application { joiner, cause, held, refused_boot, .. } = *application;
     #[cfg(madsim)]
@@ -207,7 +211,7 @@ fn is_copy_of(member: &Seen, application: &Application) -> bool {
         Some((id, _)) if id != member.id => {
             member.admitted.is_some_and(|it| it.incarnation != joiner.incarnation)
         }
-        // The member itself applies when it hears no leader.
+        // A request with `NoLeader` is no sign of a copy, because the member itself sends one when it hears no leader.
         _ => cause != Cause::NoLeader,
     };
     let is_other_process = member.boot.is_some() && member.boot != refused_boot;
@@ -218,7 +222,7 @@ fn is_copy_of(member: &Seen, application: &Application) -> bool {
         && member.answers()
 }
 
-/// Whether a key that is not a member's may become one.
+/// Decides whether a machine whose key is not a member's is admitted, and whether by its key or by its ticket.
 fn proof(view: &View, ApplyCall { application, ticket, .. }: &ApplyCall, dossier: &Dossier) -> Verdict {
     let Application { joiner, cause, .. } = *application;
     let by_key = |wants_vote| Verdict::Admit { wants_vote, by_ticket: false };
@@ -236,7 +240,8 @@ fn proof(view: &View, ApplyCall { application, ticket, .. }: &ApplyCall, dossier
         if let Some(votes) = released.and_then(|machine| returns_to_vote(machine, view.now_ms)) {
             return by_key(votes);
         }
-        // A member that `recover` removed may return only empty, or it would bring data of the cluster from before the recovery.
+        // A member that `recover` removed may return only with an empty data directory. Otherwise it would bring back data from
+        // before the recovery.
         let is_lost = cause == Cause::Empty && view.declarations().any(|it| it.lost.contains(&former));
         if released.is_none() && !is_lost {
             let is_readmitted = dossier.has_open_ticket && cause == Cause::Empty;
@@ -254,7 +259,8 @@ fn proof(view: &View, ApplyCall { application, ticket, .. }: &ApplyCall, dossier
     }
 }
 
-/// When a member's machine has replaced its node ID within the last hour. A future time comes from a wrong clock, and is left out.
+/// The times within the last hour at which a member's machine has replaced its node ID. Future times come from a wrong clock,
+/// and are left out.
 pub(super) fn healings(view: &View, member: &Seen) -> impl Iterator<Item = u64> {
     let recent = view.now_ms.saturating_sub(HEALINGS_WINDOW_MS)..=view.now_ms;
     member.machine.healed_at_ms.iter().copied().filter(move |at| recent.contains(at))

@@ -1,4 +1,5 @@
-//! All that the reconciler decides from: the committed membership, the records, and what members declare and report.
+//! The reconciler's whole input: the committed membership, the replicated records of members and machines, and each member's
+//! settings and report.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,7 +43,8 @@ impl Seen {
         self.contact >= Contact::Answers
     }
 
-    /// Whether the member is to be promoted: it has joined as a future voter, or was a voter before an unfinished removal for healing.
+    /// Whether the member is to be promoted. It is if it has joined as a future voter, or if it was a voter before an unfinished
+    /// removal that was to give its machine a new ID.
     pub fn wants_vote(&self) -> bool {
         self.admitted.is_some_and(|admitted| admitted.wants_vote)
             || self.machine.has_released(self.id) && self.machine.returns_to_vote == Some(true)

@@ -1,17 +1,19 @@
-//! Whether a member stops after it has heard that another member was recovered.
+//! Decides whether a member stops after it has heard that `aspen-node recover` ran on another member.
 //!
-//! It stops unless something shows that its cluster was not lost. Times are of this machine's clock, on which the recovery is
-//! placed by its age. A clock without a battery stands still during a power cut, so a time that an earlier process stored must
-//! also fit the recovered node's clock.
+//! The member stops unless something shows that its cluster was not lost. Times are by this machine's clock, and the time of the
+//! recovery is computed from its reported age. A clock without a battery stands still during a power cut. So a time that an
+//! earlier process stored counts only if it also agrees with the recovered node's clock.
 
 use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-/// How far the recovered node's clock may be ahead of this node's. No operator runs `recover` this soon after a power cut.
+/// How far the recovered node's clock may be ahead of this node's. The tolerance is safe, because no operator runs `recover`
+/// this soon after a power cut.
 const CLOCK_AHEAD_MAX_MS: u64 = 30_000;
 
-/// What a member does about a recovery. It only ever moves to a later variant. It is stored and sent, and must stay stable.
+/// What a member does about another member's recovery. A decision only ever changes to a later variant. It is stored and sent,
+/// and must stay stable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Decision {
     /// The member does not decide yet, because its cluster may just be electing a leader.
@@ -38,7 +40,7 @@ pub(super) struct Evidence<'a> {
     /// When this node last saw a new process with the recovered node's key connect as a member. A time after the recovery shows that
     /// `recover` ran on a copy of that node's data directory.
     pub original_seen_at_ms: Option<u64>,
-    /// Whether this process, and not an earlier one, has seen that key come back.
+    /// Whether this process itself, and not an earlier one, has seen the recovered node's key connect as a member.
     pub has_seen_original: bool,
     /// Whether this cluster has removed the recovered node.
     pub is_removed: bool,

@@ -1,4 +1,5 @@
-//! What each side of a recovery reports about the other. Nodes are given as their IDs with their names.
+//! The findings that a recovered node and the members of its old cluster report about each other. A node is passed as a label
+//! with its ID and name.
 
 use std::path::Path;
 

@@ -1,4 +1,5 @@
-//! What a node states about recoveries, and what another one believes of it. It is sent, and must stay stable.
+//! The notices with which nodes tell each other about runs of `aspen-node recover`, and which of them the receiver accepts.
+//! Their format must stay stable.
 
 use aspen_model::{ClusterId, NodeId, PublicKey};
 use serde::{Deserialize, Serialize};
@@ -33,7 +34,8 @@ impl Notices {
         Self { cluster_id, notices: own.chain(heard).map(notice).collect() }
     }
 
-    /// Notes what the member `author` says about the cluster `own`. Returns its recovery, if it has left that cluster.
+    /// Adds to `record` the recoveries from this node's cluster (`own`) that the member `author` reports. If `author` has left
+    /// the cluster through a recovery, returns that recovery.
     pub(super) fn note_in(
         &self,
         record: &mut Record,
@@ -58,8 +60,8 @@ impl Notices {
         last.filter(|_| has_left)
     }
 
-    /// The ID of `author` and whether it has stopped, if it runs on the data of a cluster that this node has left. It may
-    /// have been recovered too.
+    /// Checks whether `author` is a member of a cluster that this node has left through a recovery, and still runs on that
+    /// cluster's data. If so, returns its ID and whether it has stopped. `author` may have been recovered too.
     pub(super) fn old_member(&self, record: &Record, author: PublicKey) -> Option<(NodeId, bool)> {
         let is_of = |from| self.cluster_id == from || self.notices.iter().any(|it| it.recovery.from == from);
         let mut lost = record.own.iter().filter(|(own, _)| is_of(own.from)).flat_map(|(_, lost)| lost);

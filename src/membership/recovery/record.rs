@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use super::decision::Decision;
 
-/// A node remembers this many of its own recoveries, and as many of other nodes. Few clusters ever see a second recovery.
+/// The maximum number of its own recoveries that a node remembers, and also of other nodes' recoveries. Few clusters ever see a
+/// second recovery.
 pub(super) const RECOVERIES_MAX_COUNT: usize = 16;
 
 /// The number of remembered periods with a quorum. Each start begins a period, and all fit into one block of the disk.
@@ -40,9 +41,10 @@ pub(super) struct Heard {
 /// All that a node stores about recoveries and about its cluster's quorum.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
-    /// Whether the node's settings last listed the members. The offline commands, which read no settings, fit their advice to it.
+    /// Whether the node's settings listed the members when it last ran. The offline commands read no settings, so they choose
+    /// their advice by this field.
     pub has_list: bool,
-    /// This node's recoveries, each with the members that it removed and whose keys have not joined again.
+    /// This node's own recoveries, each with the members that the recovery removed and that have not joined again with the same key.
     pub(super) own: BTreeMap<Recovery, Vec<Peer>>,
     pub(super) heard: BTreeMap<Recovery, Heard>,
     /// For each member, when this node first connected to that member's latest process.
@@ -51,7 +53,8 @@ pub struct Record {
 }
 
 impl Record {
-    /// Notes a recovery of this node before it begins. It counts once the node has left the old cluster.
+    /// Records that this node is about to be recovered, which removes the members in `lost`. The record counts only once the
+    /// node has left the old cluster.
     pub fn note_own(&mut self, recovery: Recovery, lost: Vec<Peer>) {
         self.own.retain(|earlier, _| earlier.from != recovery.from);
         if self.own.len() >= RECOVERIES_MAX_COUNT {
@@ -60,7 +63,8 @@ impl Record {
         self.own.insert(recovery, lost);
     }
 
-    /// Keeps this node's cluster despite the recoveries that it has heard of. Returns those that had stopped it.
+    /// Decides that this node keeps serving its cluster, despite all recoveries that it has heard of. Returns the recoveries
+    /// whose decision this changes.
     pub fn keep_cluster(&mut self) -> Vec<Recovery> {
         let stopping = self.heard.iter().filter(|(_, heard)| heard.decision != Decision::Keep);
         let stopping = stopping.map(|(recovery, _)| *recovery).collect();
@@ -73,7 +77,7 @@ impl Record {
         self.own.values().flatten()
     }
 
-    /// The first recovery with this decision.
+    /// The first of the other nodes' recoveries on which this node has made this decision.
     pub(super) fn with(&self, decision: Decision) -> Option<Recovery> {
         self.heard.iter().find(|(_, heard)| heard.decision == decision).map(|(recovery, _)| *recovery)
     }

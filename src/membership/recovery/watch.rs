@@ -15,13 +15,16 @@ pub use super::findings::{CLUSTER_REPLACED, NODE_RECOVERED};
 use super::notices::Notices;
 use super::record::{Heard, Record, Recovery};
 
-/// How long a finding about a recovered node, or a member of its old cluster, outlasts the last contact. Two polls may fail meanwhile.
+/// How long a finding about a recovered node, or about a member of its old cluster, stays after the last contact with that node.
+/// This allows for two failed polls.
 const GONE_AFTER: Duration = Duration::from_secs(7);
 
-/// How stale the stored time of the last quorum may get while a member is disconnected, on which an operator might run `recover`.
+/// How far the stored time of the last quorum may lag while a member is disconnected. It is short, because an operator might run
+/// `recover` on that member.
 const SAVE_DEGRADED_INTERVAL_MS: u64 = 2_000;
 
-/// How far the stored time of the last quorum may lag while all members are connected, when only a copy could be recovered.
+/// How far the stored time of the last quorum may lag while all members are connected. `recover` can then only run on a copy of
+/// a data directory.
 const SAVE_INTERVAL_MS: u64 = 60_000;
 
 /// The states of a [`Watch`].
@@ -30,7 +33,7 @@ pub enum Stage {
     /// No recovery concerns its cluster.
     #[default]
     Serving,
-    /// It grants no vote until it has asked the other members about a recovery.
+    /// The node has heard of a recovery, and grants no vote until it has asked the other members about it.
     Asking,
     /// A recovery has replaced its cluster.
     Stopped,
@@ -46,7 +49,7 @@ pub struct Own {
     pub key: PublicKey,
     /// The other members in its log.
     pub members: BTreeMap<PublicKey, NodeId>,
-    /// Those of [`Watch::recovered_keys`] that have been members.
+    /// The keys from [`Watch::recovered_keys`] that this node has ever known as members.
     pub past_members: BTreeSet<PublicKey>,
     /// Whether its settings list the members.
     pub has_list: bool,
@@ -54,13 +57,13 @@ pub struct Own {
 
 /// An input of the state machine that decides whether a recovery has replaced this node's cluster.
 pub enum Event<'a> {
-    /// It has checked its connections and its leader.
+    /// The node has made its periodic check of its connections and its leader.
     Checked {
-        /// The time of the check before. A connection that is new was made after it.
+        /// The time of the previous check. Any new connection was made after that time.
         since_ms: u64,
         /// The key and the boot ID of each connected member.
         connected: Vec<(PublicKey, u64)>,
-        /// The time since a majority last followed its leader.
+        /// The time since a majority was last known to follow this node's leader.
         quorum_age_ms: Option<u64>,
     },
     /// The node with this key has sent the recoveries that it has made or heard of. The cluster ID is that of the receiving node.
@@ -77,7 +80,8 @@ pub struct Round(BTreeMap<Recovery, Heard>);
 pub struct Watch {
     record: Record,
     started_at: Instant,
-    /// Time for the members to answer, and for the original node to connect if only a copy of it was recovered.
+    /// How long this node waits after its start before it may stop for a recovery. The members need that time to answer, and so
+    /// does the original node if `recover` ran on a copy of it.
     ask: Duration,
     /// Time without a leader after which a quorum counts as lost.
     election_ms: u64,
@@ -87,12 +91,13 @@ pub struct Watch {
     boots: BTreeMap<PublicKey, u64>,
     asked: Round,
     recovered_nodes: BTreeMap<Recovery, Instant>,
-    /// When each member of the old cluster was last met, and whether it had stopped.
+    /// On a recovered node: when it last heard from each member of its old cluster, and whether that member had stopped.
     old_members: BTreeMap<NodeId, (Instant, bool)>,
 }
 
 impl Watch {
-    /// Begins with the stored record of a node in this cluster.
+    /// Creates the state machine from the node's stored `record`. Drops the recoveries that do not apply to its present cluster,
+    /// `cluster_id`.
     pub fn new(
         mut record: Record,
         cluster_id: Option<ClusterId>,
@@ -116,7 +121,7 @@ impl Watch {
         }
     }
 
-    /// Takes an event. Returns whether a decision has changed, which the members must hear.
+    /// Handles an event. Returns whether a decision about a recovery has changed, in which case the caller must notify the members.
     pub fn step(&mut self, own: &Own, event: Event<'_>) -> bool {
         match event {
             Event::Checked { since_ms, connected, quorum_age_ms } => {
@@ -175,7 +180,8 @@ impl Watch {
             || !own.members.is_empty() && end_ms(now).abs_diff(end_ms(saved)) >= interval_ms
     }
 
-    /// Why this node has stopped, if it has, and what it reports about the other side of a recovery. `label` names a node.
+    /// Returns the finding that says why this node has stopped, if it has, and the findings about recovered nodes or members of
+    /// its old cluster. `label` formats a node's name.
     pub fn findings(
         &self,
         own: NodeId,
@@ -207,7 +213,8 @@ impl Watch {
         node_id: NodeId,
         label: impl Fn(NodeId) -> String,
     ) -> Option<Finding> {
-        // The record outlasts a healing, after which the node has a new ID, and at first knows no member.
+        // A recovery under an earlier node ID is ignored. Its record remains after the node has got a new ID, when the node at
+        // first knows no member either.
         let recovery = self.record.own.keys().rfind(|it| it.node_id == node_id && own.members.is_empty())?;
         Some(findings::recovered_alone(&label(node_id), recovery.from, own.has_list))
     }
@@ -260,7 +267,8 @@ impl Watch {
                 is_removed: !is_original
                     && !own.members.contains_key(&recovery.key)
                     && own.past_members.contains(&recovery.key),
-                // If only a copy was recovered, the original needs time to connect: on an earlier release, it does not answer the poll.
+                // If `recover` ran on a copy, the original node needs time to connect. Waiting for the poll is not enough: an
+                // earlier release does not answer it.
                 has_asked_members: self.asked.0.contains_key(recovery) && running_for >= self.ask,
             };
             let decision = decide(heard.decision, evidence);

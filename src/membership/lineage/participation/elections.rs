@@ -1,7 +1,7 @@
-//! Whom a node supports until it has caught up with a leader.
+//! Which candidates a node may vote for, from its start until it has caught up with a leader.
 //!
-//! It may have been rolled back by so little that no member can prove it. A voter that still holds the lost entries then has
-//! the longest log, and must win.
+//! The node's data directory may have been rolled back by so little that no member can prove it. A voter that still holds the
+//! lost entries then has the longest log, and must win the election.
 
 use std::time::Instant;
 
@@ -11,7 +11,8 @@ use aspen_store::types::LogId;
 use super::{Own, Participation, Witnessed};
 use crate::lineage::testimony::{Lead, Prospect, Stage, Testimony};
 
-/// How long a node at most yields to a voter with a longer log, in units of [`super::Timing::ask`]. That voter may never win.
+/// The longest time for which a node yields to a voter with a longer log, in units of [`super::Timing::ask`]. It is limited
+/// because that voter may never win.
 const DEFERRING_MAX_ASKS_COUNT: u32 = 15;
 
 impl Participation {
@@ -24,7 +25,8 @@ impl Participation {
         }
     }
 
-    /// The last entry of the longest log among the other voters that answer and can win, or `None` once this node has deferred too long.
+    /// The last entry of the longest log among the other voters that answer and can win an election. Returns `None` once this
+    /// node has yielded to a longer log for too long.
     pub(super) fn longer_log(&self, own: &Own) -> Option<LogId> {
         #[cfg(madsim)]
         if aspen_store::testing::planted::has(aspen_store::testing::planted::Bug::VotesWithoutAsking) {
@@ -38,7 +40,8 @@ impl Participation {
         }
         let can_win = |(other, testimony): &(&Witnessed, &Testimony)| match testimony.prospect {
             Prospect::None => false,
-            // A voter without a majority still counts for one round of questions, because the other voters may only just have started.
+            // A voter that reaches no majority still counts as able to win for the time of one poll, because the other voters
+            // may only just have started.
             Prospect::NoQuorum => {
                 other.no_quorum_since.is_some_and(|since| own.now < since + self.timing.ask)
             }
@@ -65,7 +68,7 @@ impl Participation {
         }
     }
 
-    /// The voters that a starting node must hear before it follows this node, if this node leads.
+    /// If this node leads, returns the voters from which the node `starting` must hear before it follows this node.
     pub(super) fn lead(&self, own: &Own, starting: NodeId) -> Option<Lead> {
         if !own.leads || self.stage != Stage::Member {
             return None;
@@ -84,7 +87,8 @@ impl Participation {
         Some(Lead::Awaits(others.filter(was_responsive).collect()))
     }
 
-    /// The nodes that answer, and take part in this node's history.
+    /// The nodes that have lately answered and share this node's history. Nodes that are excluded, or suspected of a rollback,
+    /// are left out.
     fn partners(&self) -> impl Iterator<Item = (&Witnessed, &Testimony)> {
         self.testimonies().filter(|(other, testimony)| {
             let is_out = testimony.stage.is_excluded() || testimony.stage == Stage::Disputed;

@@ -1,4 +1,5 @@
-//! What follows when another node introduces itself: first for this node, and then for the other.
+//! Handles another node's introduction: first checks whether it shows this node to be rolled back, and then decides whether to
+//! accept the other node.
 
 use std::time::{Duration, Instant};
 
@@ -15,10 +16,10 @@ use crate::lineage::comparison::are_of_two_logs;
 use crate::lineage::evidence::Weight;
 use crate::lineage::testimony::{Introduction, Lead, Prospect, Response, Stage, Testimony};
 
-/// An introduction, with what this node knows about its key.
+/// Another node's introduction, together with what this node knows about that node.
 #[derive(Clone, Debug)]
 pub struct Meeting<'a> {
-    /// The key, which is a member's or a declared one.
+    /// The other node's key, which belongs to a member or to a declared peer.
     pub key: PublicKey,
     /// What the other node says about its identity, its process and its log.
     pub other: &'a Introduction,
@@ -32,15 +33,15 @@ pub struct Meeting<'a> {
     pub is_unknown: bool,
     /// The cluster's version.
     pub version: ClusterVersion,
-    /// The last committed entry that the node has acknowledged to this leader.
+    /// The last committed entry that the other node has acknowledged to this node, if this node leads.
     pub acknowledged: Option<LogId>,
-    /// Whether this history has the other's committed entry. It is absent if that could not be found out in time.
+    /// Whether this node's history has the other node's last committed entry. It is absent if that could not be found out in time.
     pub relation: Option<Relation>,
     /// Whether `relation` is absent because the disk was slow or the log was truncated meanwhile, and not because the disk failed.
     pub is_read_unfinished: bool,
     /// Whether an earlier connection of the key is still open.
     pub is_connected: bool,
-    /// Whether [`Verdict::Wait`] was the answer before.
+    /// Whether this introduction has already been answered once with [`Verdict::Wait`].
     pub has_waited: bool,
 }
 
@@ -49,7 +50,7 @@ impl Meeting<'_> {
         self.other.testimony.as_ref()
     }
 
-    /// Whether the other has committed an entry that this history lacks.
+    /// Whether the other node has committed an entry that this node's history lacks.
     fn is_ahead_or_apart(&self) -> bool {
         self.relation.is_some_and(|relation| relation != Relation::Contains)
     }
@@ -93,11 +94,11 @@ pub enum Refusal {
         /// The other node's cluster.
         theirs: ClusterId,
     },
-    /// Its key has another ID here, or none.
+    /// This node knows the other node's key under a different node ID, which is the value, or does not admit the key at all.
     OtherId(Option<NodeId>),
     /// Its build does not support the cluster's version.
     TooOld,
-    /// It has another data directory than the cluster has recorded.
+    /// The other node runs on a different data directory than the one that the cluster has recorded for it.
     OtherIncarnation,
     /// The data directory of the named node, which may be either of the two, was rolled back.
     RolledBack(NodeId),
@@ -105,9 +106,9 @@ pub enum Refusal {
     Diverged(NodeId),
     /// The two have committed different entries.
     Differs,
-    /// An earlier process of the other still answers.
+    /// The other node may run on a copied data directory, because an earlier process with its ID still answers.
     Copy,
-    /// Nothing is certain yet, and a new attempt decides.
+    /// This node cannot decide yet, so the two nodes must try to connect again.
     Again,
 }
 
@@ -177,7 +178,8 @@ impl Participation {
         if !testimony.stage.is_excluded() && is_sole_voters_future(own, meeting, testimony) {
             self.bar_itself(own, other);
         }
-        // The other node's proofs of rollbacks are ignored if this log may have gone on without its entries: no proof could save those.
+        // The other node's proofs of rollbacks are ignored if this node's log may have gone on without that node's entries.
+        // Excluding a node could no longer save those entries.
         let is_overruled = differs
             || meeting.relation.is_none() && testimony.committed.is_some()
             || meeting.relation == Some(Relation::Twin)
@@ -209,7 +211,8 @@ impl Participation {
         }
     }
 
-    /// Decides on the other's process, and records it if it is accepted and this node is not barred.
+    /// Decides whether to accept the other node's process. Records an accepted process, unless this node is proven to be rolled
+    /// back itself.
     fn judge(&mut self, own: &Own, meeting: &Meeting<'_>, differs: bool) -> Verdict {
         let Meeting { key, other, began, .. } = *meeting;
         let (node_id, process) = (other.node_id, other.process);
@@ -218,7 +221,8 @@ impl Participation {
         #[cfg(madsim)]
         let differs = differs && !planted::has(Bug::OutgrownNodeBarred);
         let refusal = match () {
-            // A diverged node accuses no other node, because the positions that it remembers may be of an abandoned history.
+            // A diverged node accuses no other node of a rollback, because the positions that it remembers may be from an
+            // abandoned history.
             () if self.stage == Stage::Diverged => Some(Refusal::Diverged(own.node_id())),
             () if meeting.admitted != Some(node_id) => Some(Refusal::OtherId(meeting.admitted)),
             () if process.supports < meeting.version => Some(Refusal::TooOld),
@@ -242,9 +246,9 @@ impl Participation {
             (Weight::Behind(known), _)
                 if evidence.outgrown_by == Some(process.boot) || has_outgrown(own, meeting, &known) =>
             {
-                // The caller may be a copy whose original runs, so the old position is kept. But if it has another entry
-                // under one of this node's log IDs, the position is forgotten at once: sending it back would make the caller
-                // bar itself.
+                // The caller may be a copy whose original still runs, so the position that this node remembers for it is kept.
+                // The exception is a caller that has a different entry under one of this node's log IDs. Its remembered position
+                // is forgotten at once, because sending it back would make the caller exclude itself as rolled back.
                 if meeting.is_uncompared() && meeting.relation != Some(Relation::Twin) {
                     evidence.outgrown_by = Some(process.boot);
                 } else {
@@ -283,8 +287,10 @@ impl Participation {
     }
 }
 
-/// Whether the other, rolled-back node's log is now ahead of this node's, or has another entry under the same log ID. It then has this
-/// node's entries too, or a majority has gone on without them. Barring it would save no write, and could stop that majority.
+/// Whether the other node, although rolled back, is now ahead of this node's log, or has a different entry under the same log ID.
+///
+/// Such a node is not excluded. Either it has this node's entries too, or a majority has gone on without them. Excluding it
+/// would save no write, and could stop that majority.
 fn has_outgrown(own: &Own, meeting: &Meeting<'_>, known: &Process) -> bool {
     #[cfg(madsim)]
     if planted::has(Bug::OutgrownNodeBarred) {
@@ -295,8 +301,11 @@ fn has_outgrown(own: &Own, meeting: &Meeting<'_>, known: &Process) -> bool {
     meeting.relation == Some(Relation::Twin) || boot != known.boot && is_further
 }
 
-/// Whether the other node serves, and this node could not compare their logs, so that barring it must wait for another attempt. A node
-/// that does not serve is barred without that wait, because this node may exit first if its disk is failing.
+/// Whether the other node is serving, and this node failed to compare their logs. If so, it is not excluded as rolled back until
+/// another attempt has compared them.
+///
+/// A node that is not serving is excluded without that wait, because this node's disk may be failing, and this node may exit
+/// before the next attempt.
 fn may_serve_other_history(meeting: &Meeting<'_>) -> bool {
     let serves = |it: &Testimony| it.prospect == Prospect::Serves;
     #[cfg(madsim)]
@@ -304,8 +313,8 @@ fn may_serve_other_history(meeting: &Meeting<'_>) -> bool {
     meeting.relation.is_none() && meeting.testimony().is_some_and(|it| it.committed.is_some() && serves(it))
 }
 
-/// Whether another node holds committed entries that came after the end of this sole voter's log. Nothing is committed
-/// without a sole voter, so it has forgotten them.
+/// Whether this node is a sole voter, and the other node holds committed entries beyond the end of this node's log. Nothing is
+/// committed without the sole voter, so that proves that this node was rolled back.
 fn is_sole_voters_future(own: &Own, meeting: &Meeting<'_>, testimony: &Testimony) -> bool {
     #[cfg(madsim)]
     if planted::has(Bug::SoleVoterIgnoresMembers) {
@@ -313,10 +322,12 @@ fn is_sole_voters_future(own: &Own, meeting: &Meeting<'_>, testimony: &Testimony
     }
     let is_later =
         |theirs: LogId| own.membership.log_id().is_none_or(|own| theirs > own || theirs.index > own.index);
-    // A node with an earlier membership and a shorter log may itself be left over from a history that was given up.
+    // The other node must be the newer one. With an earlier membership and a shorter log, it may itself be left over from an
+    // abandoned history.
     let comes_later =
         meeting.is_unknown || testimony.membership.is_some_and(is_later) || testimony.end > own.end;
-    // Without a hash, `relation` assumes that a purged entry matches. A membership later than this log's last one still shows the loss.
+    // Without a hash, `relation` assumes that a purged entry matches. The rollback still shows if the other node has a later
+    // membership than this node's log.
     let index = |membership: Option<LogId>| membership.map(|it| it.index);
     let lacks_membership = index(testimony.membership) > index(*own.membership.log_id());
     own.is_sole_voter() && (lacks_membership || meeting.is_ahead_or_apart() && comes_later)
