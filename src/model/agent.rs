@@ -99,7 +99,7 @@ pub struct NodeReport {
     /// Its setting `advertise_client_urls`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub client_urls: Vec<String>,
-    /// What leader placement and `aspen doctor` need. Absent in the report of an older version.
+    /// The settings and measurements that the choice of a leader and `aspen doctor` use. Absent in the report of an older version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vitals: Option<NodeVitals>,
 }
@@ -114,7 +114,8 @@ pub struct NodeVitals {
     pub leader_priority: u32,
     /// Whether it has been asked to stop. It still serves while it finishes its requests.
     pub is_stopping: bool,
-    /// Its progress in waiting for its turn to restart; absent unless it was asked to restart in turn.
+    /// The node's progress in a coordinated restart, in which members restart one after another. Absent unless it was asked for
+    /// such a restart.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restart: Option<RestartTurn>,
     /// Its setting `serve_relay`.
@@ -123,14 +124,15 @@ pub struct NodeVitals {
     pub clock_ms: u64,
     /// The moving average of its log's fsync time, in microseconds; absent before the first fsync.
     pub fsync_us: Option<u64>,
-    /// How much older its state is than the last confirmation of the leader that it knows of, in
-    /// milliseconds.
+    /// How stale the node's state is, in milliseconds: how much older it is than the leader's last confirmation that the node
+    /// knows of.
     #[serde(default)]
     pub lag_ms: u64,
     /// What its settings say about the members. Absent in the report of an older version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub declaration: Option<Declaration>,
-    /// The problems that only this node can see. The leader's include what its reconciler does or waits for.
+    /// The problems that only this node can see. On the leader, they include the membership changes that it is making or waiting
+    /// to make.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub findings: Vec<Finding>,
 }
@@ -188,8 +190,8 @@ pub struct NodeView {
     /// False if the member's agent could not be reached. It can be true without a report, for example if the
     /// agent answered with an error.
     pub reachable: bool,
-    /// When the member was last known to be reachable, or else when this process began trying to reach it, in
-    /// milliseconds since 1970.
+    /// When the member was last known to be reachable, in milliseconds since 1970. If it never was, this is when this process
+    /// began trying to reach it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unreachable_since_ms: Option<u64>,
     /// Why there is no report.

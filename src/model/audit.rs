@@ -11,7 +11,8 @@ use super::{AuditRecord, NodeId};
 const TEXT_MAX_BYTES: usize = 400;
 
 impl AuditRecord {
-    /// The action that says that a backup has reached its destination. Nodes search for it, so it must stay stable.
+    /// The `action` of the audit record for a backup that has reached its destination. Nodes search the audit log for this text,
+    /// so it must stay stable.
     pub const BACKUP_STORED: &str = "backup stored";
 
     /// The record of an operation that begins now.

@@ -7,14 +7,13 @@ use super::{AuthChange, KeyRange, KvError};
 use crate::auth_error::{AuthError, AuthNoun};
 use crate::error::bad;
 
-/// The name of the user, and of the role, that may do everything. They are needed to administer the other
-/// users and roles.
+/// The name of the user, and also of the role, that may do everything. Administering the other users and roles requires them.
 pub const ROOT: &str = "root";
 
 /// Longest name of a user or a role.
 const NAME_MAX_BYTES: usize = 256;
 
-/// Longest hash of a password, and longest key for tokens.
+/// The maximum length of a password's hash, and of the key for user tokens.
 pub(crate) const SECRET_MAX_BYTES: usize = 512;
 
 impl From<AuthError> for KvError {
@@ -102,8 +101,8 @@ fn secret(password: &str, hash: &str, has_none: bool) -> Result<(), KvError> {
 }
 
 impl Permission {
-    /// The keys that the permission covers. An empty key means the lowest key, because etcd's tools send it
-    /// to mean all keys.
+    /// The range of keys that the permission covers. An empty start key is read as the lowest possible key, because etcd's tools
+    /// send it to mean all keys.
     pub fn range(&self) -> KeyRange {
         let key = if self.key.is_empty() { bytes::Bytes::from_static(b"\0") } else { self.key.clone() };
         KeyRange { key, range_end: self.range_end.clone() }

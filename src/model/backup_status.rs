@@ -10,7 +10,8 @@ pub struct BackupStatus {
     pub now_ms: u64,
     /// When a backup was last stored, or 0 if none is recorded. Absent until the node has caught up after its start.
     pub last_backup_ms: Option<u64>,
-    /// The time up to which a chain is restorable. Absent if no running member has a report from a chain's writer.
+    /// The latest time to which a backup chain (a backup and the changes since) can be restored. Absent if no running member has
+    /// a report from a process that writes a chain.
     pub chain_restorable_ms: Option<u64>,
 }
 

@@ -52,13 +52,13 @@ pub struct Founding {
     pub cluster_id: ClusterId,
     /// The initial members.
     pub founders: Founders,
-    /// The incarnation of each initial member. It identifies the data directory that stores the member's
-    /// vote.
+    /// The incarnation of each initial member: the random number that identifies the data directory in which its vote is stored.
     pub incarnations: BTreeMap<NodeId, u64>,
 }
 
 impl Founding {
-    /// The incarnation that an initial member had at the bootstrap, if one has this ID and this key.
+    /// The incarnation (the data directory's random ID) that the initial member with this ID and key had at the bootstrap.
+    /// Returns `None` if there is no such member.
     pub fn incarnation_of(&self, node_id: NodeId, public_key: &PublicKey) -> Option<u64> {
         self.incarnations.get(&node_id).copied().filter(|_| self.founders.has(node_id, public_key))
     }

@@ -7,8 +7,7 @@ use super::messages::authpb::{Permission, Role, User};
 use super::{AuthNoun, BackupCatalog, BackupLease, Client, limits};
 use crate::auth::{self, SECRET_MAX_BYTES};
 
-/// Once a part of a catalog has this many bytes, a new part begins. That is about the size of a chunk of
-/// keys.
+/// The size at which one part of a split catalog is full, and the next part begins. It is about the size of a backup's chunk of keys.
 const PART_MAX_BYTES: usize = 256 * 1024;
 
 impl BackupCatalog {
@@ -32,7 +31,7 @@ impl BackupCatalog {
         self.clients.iter().try_for_each(check_client)
     }
 
-    /// Splits it into parts that each fit into a request. There is at least one.
+    /// Splits the catalog into parts that each fit into one request. Returns at least one part.
     pub fn parts(&self) -> Vec<Self> {
         let &Self { keeps_revisions, auth_enabled, .. } = self;
         let mut parts =

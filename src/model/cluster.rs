@@ -89,11 +89,10 @@ pub enum DiskState {
     Well,
     /// A write has been in progress for longer than is normal.
     Slow,
-    /// The free space has fallen into the reserve. The node accepts deletes and compactions, but no write
+    /// The free space is below the amount that the node keeps in reserve. The node accepts deletes and compactions, but no write
     /// that adds data.
     Full,
-    /// The reserve is almost used up too. The node accepts no writes from clients, and no entries from a
-    /// leader.
+    /// Even the reserved free space is almost used up. The node accepts no writes from clients, and no entries from a leader.
     Exhausted,
     /// A write is taking, or recently took, so long that the node must not lead.
     Stalled,
@@ -111,7 +110,7 @@ impl DiskState {
         }
     }
 
-    /// Whether a node whose disk is in this state may lead although another voter could.
+    /// Whether a disk in this state is healthy enough for its node to lead, even if another voter could lead instead.
     pub fn may_lead(self) -> bool {
         matches!(self, Self::Well | Self::Slow)
     }
@@ -187,8 +186,8 @@ pub struct MemberProgress {
 /// The facts about the cluster that only its leader knows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaderView {
-    /// A state that is applied up to this log index holds every write that was acknowledged before the majority's
-    /// last confirmation.
+    /// A log index that covers every write acknowledged before a majority last confirmed the leader. A node that has applied it
+    /// holds all these writes.
     pub applied_index: u64,
     /// Time since a majority of the voters last confirmed the leader.
     pub confirmed_ago: Duration,
@@ -207,7 +206,7 @@ pub struct ClusterStatus {
     /// has none.
     #[serde(default)]
     pub cluster_version: Option<ClusterVersion>,
-    /// Present while a member supports a newer cluster version.
+    /// The pending upgrade of the cluster version. Present while a member supports a newer version than the cluster has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<Box<PendingUpgrade>>,
     /// Whether the node is serving, or why it is not.
@@ -247,7 +246,7 @@ pub struct MembershipChange {
     /// The voters after the change. Each must be a member already, and a voter that is not listed becomes a
     /// learner. If it is absent, the current voters stay, except those in `remove`.
     pub voters: Option<BTreeSet<NodeId>>,
-    /// Members that become voters in addition to those.
+    /// Members that become voters, in addition to the voters that the field `voters` selects.
     pub promote: BTreeSet<NodeId>,
     /// Members that leave the cluster altogether.
     pub remove: BTreeSet<NodeId>,

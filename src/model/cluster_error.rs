@@ -51,7 +51,7 @@ pub enum ClusterError {
     /// `init` was sent to a node that is configured to bootstrap or join its cluster in another way.
     #[error("this node cannot bootstrap a cluster by itself: {waits_for}")]
     MakesNoCluster {
-        /// What it waits for.
+        /// What the node waits for instead of `init`.
         waits_for: String,
     },
     /// The cluster refused a node that tried to join with a ticket.
@@ -101,12 +101,12 @@ pub enum ClusterError {
         /// The id that was asked for.
         id: TicketId,
     },
-    /// An upgrade that cannot be finalized.
+    /// The cluster version cannot be raised yet, so the upgrade cannot be finalized.
     #[error("the cluster stays at version {version}: {reason}")]
     UpgradeHeld {
         /// The cluster's version.
         version: ClusterVersion,
-        /// Which members hold it back, and why.
+        /// Which members prevent the upgrade, and why.
         reason: String,
     },
 }
@@ -145,8 +145,8 @@ impl ClusterError {
             Self::Unreachable { .. } => {
                 "check that the node is running, that its ticket is current, and that its UDP port is reachable"
             }
-            // The advice for writes does not apply here: no session or key shows whether the operation took
-            // effect.
+            // The usual advice for a write with an unknown outcome does not apply: no session or key shows whether a cluster
+            // operation took effect.
             Self::Kv(KvError::OutcomeUnknown { .. }) => {
                 "before you retry, check whether it took effect with `aspen member list` or `aspen ticket list`"
             }

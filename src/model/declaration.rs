@@ -8,20 +8,20 @@ use serde::{Deserialize, Serialize};
 
 use super::{NodeId, PublicKey, RollbackTerms};
 
-/// The settings of one node that the leader's reconciler acts on.
+/// The settings that a node reports to the leader, which changes the membership to match them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Declaration {
     /// The name of its machine.
     pub name: String,
-    /// The machines that should be members: `initial_cluster`, or `peers` with a static bootstrap. A list of keys may
-    /// leave out the node itself.
+    /// The machines that should be members, from `initial_cluster`, or from `peers` with a static bootstrap. A list from `peers`
+    /// may leave out the node itself.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub list: Option<Vec<Listed>>,
     /// Sixteen bits of a hash of its cluster secret, which show whether two secrets differ.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub secret_check: Option<u16>,
-    /// Whether its setting `healing` is off.
+    /// Whether the node's setting `healing` is off, which forbids replacing a node ID without an operator.
     pub forbids_healing: bool,
     /// Its setting `healing_backoff_s`.
     pub healing_backoff_s: u64,
@@ -31,23 +31,27 @@ pub struct Declaration {
     /// Its declared users and roles, if it has any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub users: Option<UsersReport>,
-    /// The settings and the timer that determine when the cluster version may be raised.
+    /// The node's settings and timer that determine when the cluster version may be raised, after which the upgrade cannot be
+    /// rolled back.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rollback: Option<RollbackTerms>,
 }
 
-/// How a node's declared users and roles compare with the cluster's. Nothing in it is computed from a password.
+/// How the users and roles in a node's settings compare with those stored in the cluster. Nothing in this report is computed
+/// from a password.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct UsersReport {
-    /// The revision of the users and roles that it has compared. It is absent until the first comparison.
+    /// The revision of the cluster's users and roles with which the node has compared its settings. It is absent until the first
+    /// comparison.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub auth_revision: Option<u64>,
     /// A digest of each declared user and role, and of `auth_enabled`.
     pub entries: BTreeSet<u32>,
-    /// The stored passwords that match the ones that this node declares, each as a digest of its salt.
+    /// The cluster's password hashes that match the passwords in this node's settings. Each is identified by a digest of its salt.
     pub held: BTreeSet<u32>,
-    /// The stored passwords that this node has yet to verify, each as a digest of its salt.
+    /// The cluster's password hashes that this node has not yet checked against its settings. Each is identified by a digest of
+    /// its salt.
     pub unverified: BTreeSet<u32>,
 }
 
@@ -61,7 +65,7 @@ pub struct Listed {
     /// Its declared key, or the key of the member that was last found at its host.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub public_key: Option<PublicKey>,
-    /// The ID that it should get when it first joins.
+    /// The node ID that the machine should get when it first joins.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node_id: Option<NodeId>,
     /// Its declared name.

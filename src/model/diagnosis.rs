@@ -13,11 +13,11 @@ pub struct Diagnosis {
     pub node_id: NodeId,
     /// Whether the cluster has a leader that a majority of healthy voters can reach.
     pub is_available: bool,
-    /// Whether it survives each of the `losses`.
+    /// Whether the cluster stays available after each single failure in `losses`.
     pub is_fault_tolerant: bool,
     /// The result in a sentence.
     pub summary: String,
-    /// The loss of each member, and then that of each relay.
+    /// The effect of each single failure: first one entry for each member, and then one for each relay.
     pub losses: Vec<Loss>,
     /// What to change, the most severe first.
     pub findings: Vec<Finding>,

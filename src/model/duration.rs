@@ -31,7 +31,8 @@ pub fn parse(text: &str) -> Option<Duration> {
     }
 }
 
-/// A duration for a message, rounded down to the largest unit of which it has at least two.
+/// Formats a duration for a message, rounded down in the largest unit that gives at least 2. For example, 90 seconds are `90 s`,
+/// and 150 are `2 min`.
 pub fn human(duration: Duration) -> String {
     match duration.as_secs() {
         0..2 => format!("{} ms", duration.as_millis()),

@@ -64,7 +64,7 @@ pub enum KvError {
         /// The limit.
         max_bytes: usize,
     },
-    /// Session sequences start at 1.
+    /// The write has the sequence number 0, but a session's sequence numbers start at 1.
     #[error("the session's sequence is 0; sequences start at 1")]
     ZeroSequence,
     /// The write's sequence number is below the last one that its session has applied.
@@ -182,8 +182,8 @@ pub enum KvError {
         /// The store's revision.
         revision: Revision,
     },
-    /// The step belongs to a restore that is not in progress. Its staged data is gone, and the keys are
-    /// unchanged.
+    /// The request is a step of a restore that is no longer in progress. The data that the restore had uploaded is gone, and the
+    /// keys are unchanged.
     #[error(
         "restore {id} is not in progress: it was aborted, or another restore has started; no keys were changed"
     )]
@@ -257,7 +257,7 @@ pub enum KvError {
         /// The limit for one reply.
         max_bytes: usize,
     },
-    /// Too many changes lie between the revision asked for and the newest one.
+    /// The read would have to scan too many changes between the requested revision and the newest one.
     #[error("reading revision {requested} would scan more than {max_rows} later changes")]
     HistoryTooLong {
         /// The revision asked for.
@@ -358,7 +358,7 @@ pub enum KvError {
     /// An error of authentication or permissions, or of a change to users, roles or clients.
     #[error(transparent)]
     Auth(AuthError),
-    /// A read missed its deadline on the answering node, whose disk is not known to hang.
+    /// The answering node did not finish a read before its deadline, although the node's disk is not known to be stalled.
     #[error(
         "node {node_id} did not finish the read within {waited_ms} ms: the node is too busy, lags behind the leader, or has slow storage"
     )]
@@ -374,7 +374,7 @@ pub enum KvError {
     MemberRefused {
         /// The node.
         node_id: NodeId,
-        /// Why they do, and how the node gets back into the cluster.
+        /// Why the members refuse the node, and how it gets back into the cluster.
         reason: String,
     },
 }

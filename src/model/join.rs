@@ -1,5 +1,5 @@
-//! How nodes join the cluster: tickets, their redemption, and the incarnations that identify the members'
-//! data directories.
+//! How nodes join the cluster: join tickets, their redemption, and incarnations, which are the random numbers that identify data
+//! directories.
 
 use std::fmt;
 use std::str::FromStr;
@@ -137,8 +137,8 @@ impl Admission {
         Self { op: Some(admission::Op::RedeemTicket(Self::redemption(hash, joiner))) }
     }
 
-    /// Consumes one use of a ticket, and assigns the given node ID, which must never have been used. If
-    /// another node has got that ID meanwhile, the next ID is assigned.
+    /// Consumes one use of a ticket, and assigns the joiner the given node ID, which must never have been used. If another node
+    /// has got that ID meanwhile, the joiner gets the next ID instead.
     pub fn redeem_listed(hash: &SecretHash, joiner: &Joiner, NodeId(node_id): NodeId) -> Self {
         let redemption = Some(Self::redemption(hash, joiner));
         Self { op: Some(admission::Op::RedeemListed(ListedRedemption { redemption, node_id })) }
@@ -156,7 +156,7 @@ impl Admission {
         Self { op: Some(admission::Op::RevokeTicket(TicketRevocation { id: Bytes::copy_from_slice(&id.0) })) }
     }
 
-    /// Records each member's incarnation, and the cluster version that its build supports.
+    /// Records each member's incarnation (its data directory's random ID), and the cluster version that its build supports.
     pub fn record(members: Vec<MemberRecord>) -> Self {
         Self { op: Some(admission::Op::RecordMembers(MemberRecords { members })) }
     }
@@ -166,15 +166,15 @@ impl Admission {
         Self { op: Some(admission::Op::RaiseVersion(VersionRaise { version })) }
     }
 
-    /// Records that a member is to be removed, or replaced by a `successor`, which need not be a member yet. It overwrites
-    /// the member's earlier departure, and has no effect on a node that is not a member.
+    /// Records that a member is to be removed, or replaced by a `successor`, which need not be a member yet. This overwrites any
+    /// earlier such record for the member, and has no effect on a node that is not a member.
     pub fn depart(node_id: NodeId, successor: Option<NodeId>) -> Self {
         let change =
             DepartureChange { node_id: node_id.0, successor: successor.map(|id| id.0), stays: false };
         Self { op: Some(admission::Op::ChangeDeparture(change)) }
     }
 
-    /// Deletes a member's departure, if it has one.
+    /// Cancels the recorded removal or replacement of a member, if there is one.
     pub fn stay(node_id: NodeId) -> Self {
         let change = DepartureChange { node_id: node_id.0, successor: None, stays: true };
         Self { op: Some(admission::Op::ChangeDeparture(change)) }
@@ -275,7 +275,7 @@ pub struct Admitted {
     pub public_key: PublicKey,
     /// The random number that identifies the data directory in which its vote is stored.
     pub incarnation: u64,
-    /// How often the node had started on that data directory when it reported `supports`.
+    /// The number of times that the node had started on its data directory when it reported the version in `supports`.
     pub starts: u64,
     /// The newest cluster version that its build supports.
     pub supports: ClusterVersion,
@@ -296,6 +296,6 @@ pub struct JoinCall {
     pub hash: SecretHash,
     /// The node's identity.
     pub joiner: Joiner,
-    /// The node's addresses, once it can be reached. A call that has them makes the node a member.
+    /// The joining node's addresses, absent until it can be reached. A call that includes them adds the node to the membership.
     pub info: Option<NodeInfo>,
 }

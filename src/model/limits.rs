@@ -1,13 +1,14 @@
-//! The limits that several crates have to agree on, and their relations, which are checked when this crate compiles.
+//! The limits that several crates have to agree on. The relations between them are checked at compile time.
 //!
-//! Every other limit stands with the code that enforces it. A limit has its unit last in its name, and the reason for
-//! its number in its comment.
+//! Every other limit is defined next to the code that enforces it. A limit's name ends with its unit, and its comment gives the
+//! reason for its value.
 
-/// Longest key in cluster version 1, in the backend Hiqlite, and in a permission. Otherwise a key may be as long as a
-/// request.
+/// The longest key that a permission may name. It is also the longest key that can be stored in cluster version 1 or on the
+/// Hiqlite backend. Otherwise, only the size of a request limits a key.
 pub const KEY_MAX_BYTES: usize = 4 * 1024;
 
-/// Longest encoded request by default, all its operations together: etcd's limit, which its clients count on.
+/// The default limit on the encoded size of a request, including all its operations. It equals etcd's limit, which etcd's
+/// clients rely on.
 pub const REQUEST_MAX_BYTES: usize = 1536 * 1024;
 
 /// Highest value of `kv.max_request_bytes`. etcd recommends no more, and a log entry must fit into one message
@@ -20,12 +21,12 @@ pub const ENTRY_MAX_BYTES: usize = REQUEST_CEILING_BYTES + 64 * 1024;
 /// Highest value of `kv.max_txn_ops`.
 pub const TXN_OPS_CEILING_COUNT: usize = 65_536;
 
-/// Comparisons and operations of a transaction and all transactions nested in it. No request of the default size holds
-/// as many, and the reply must fit into one message between nodes.
+/// The most comparisons and operations in a transaction, including all transactions nested in it. A request within the default
+/// size limit cannot hold this many. The count is limited because the reply must fit into one message between nodes.
 pub const TXN_NESTED_OPS_CEILING_COUNT: usize = 262_144;
 
-/// Levels of nested transactions. The protobuf decoder takes 100 nested messages, and a log entry or a reply with a deeper
-/// transaction has more. An entry that cannot be decoded would stop every member.
+/// The deepest allowed nesting of transactions. The protobuf decoder accepts 100 levels of nested messages, and a log entry or a
+/// reply with a deeper transaction would exceed that. An entry that cannot be decoded would stop every member.
 pub const TXN_DEPTH_MAX_COUNT: usize = 49;
 
 /// The limits of a request that an operator can set. The node that accepts a request enforces them.
@@ -38,7 +39,8 @@ pub struct RequestLimits {
 }
 
 impl RequestLimits {
-    /// The highest settings. A client does not know those of a node, so it checks against these.
+    /// The highest limits that an operator can configure. A client does not know a node's actual limits, so it checks its
+    /// requests against these.
     pub const CEILING: Self =
         Self { txn_ops_max_count: TXN_OPS_CEILING_COUNT, request_max_bytes: REQUEST_CEILING_BYTES };
 
@@ -56,43 +58,46 @@ impl Default for RequestLimits {
     }
 }
 
-/// Bytes of a request beside one value: key, framing and session.
+/// The bytes that a request with a single value may need in addition to that value: the key, the framing and the session.
 const REQUEST_OVERHEAD_MAX_BYTES: usize = 8 * 1024;
 
-/// Longest value in cluster version 1 and in the backend Hiqlite. With the default settings, a put of it with a key of
-/// [`KEY_MAX_BYTES`] always fits into a request.
+/// The longest value in cluster version 1 and on the Hiqlite backend. With the default settings, a put with a value of this
+/// length and a key of [`KEY_MAX_BYTES`] always fits into a request.
 pub const VALUE_MAX_BYTES: usize = REQUEST_MAX_BYTES - REQUEST_OVERHEAD_MAX_BYTES;
 
-/// Operations in one branch of a transaction, and comparisons of one transaction, by default.
+/// The default limit on the operations in each branch of a transaction, and on the transaction's comparisons.
 pub const TXN_OPS_MAX_COUNT: usize = 128;
 
-/// [`TXN_NESTED_OPS_CEILING_COUNT`] in cluster version 1 and in the backend Hiqlite.
+/// The most comparisons and operations in a transaction and its nested transactions, in cluster version 1 and on the Hiqlite
+/// backend. There it replaces [`TXN_NESTED_OPS_CEILING_COUNT`].
 pub const TXN_NESTED_OPS_MAX_COUNT: usize = 2_048;
 
-/// Bytes of keys and values that one write of Aspen's own API returns, all its operations together. The reply is kept
-/// in the session table, so it must stay small. In cluster version 1 the limit also applies to etcd's API.
+/// The most bytes of keys and values that all operations of one write may return through Aspen's own API. The reply must stay
+/// small, because it is stored with the write's session to answer retries. In cluster version 1 the limit also applies to etcd's
+/// API.
 pub const TXN_READ_MAX_BYTES: usize = 1792 * 1024;
 
-/// Keys that one write deletes in cluster version 1.
+/// The most keys that one write may delete in cluster version 1.
 pub const DELETE_MAX_KEYS: usize = 20_000;
 
-/// Keys that one write deletes. All later writes wait until it is applied, and each member holds all of its changes in
-/// memory until they are on disk.
+/// The most keys that one write may delete. The count is limited because all later writes wait until that write is applied, and
+/// because each member holds all of the write's changes in memory until they are on disk.
 pub const DELETE_CEILING_KEYS: usize = 1 << 20;
 
-/// Bytes that a key counts for in a reply beside key and value: revisions, version, lease, framing. Without
-/// them, many tiny keys could make a reply many times larger than its limit.
+/// The bytes that each key-value pair adds to the counted size of a reply, for its revisions, version, lease and framing. If
+/// only keys and values were counted, many tiny keys could make a reply many times larger than its limit.
 pub const KV_OVERHEAD_BYTES: usize = 64;
 
 /// Keys in one page of a range read.
 pub const RANGE_MAX_KEYS: usize = 10_000;
 
-/// Bytes of keys and values in one page of a range read. A read transaction keeps old pages of the file from
-/// being reused, so it must be short.
+/// The most bytes of keys and values in one page of a range reply. Each such read must be short, because an open read
+/// transaction keeps the database from reusing old pages of its file.
 pub const RANGE_MAX_BYTES: usize = 4 * 1024 * 1024;
 
-/// Rows that the reads of one write visit at an older revision, if its reply holds their keys: the keys in their ranges,
-/// and the changes after that revision. It takes about a second of one core, and other writes wait meanwhile.
+/// The most rows that a write may scan for its reads at older revisions, if the write's reply holds all the keys that it reads.
+/// Both the keys in the ranges and the changes made after the requested revision count as rows. Scanning this many takes about a
+/// second on one core, and other writes wait meanwhile.
 pub const READ_ROWS_MAX_COUNT: usize = 250_000;
 
 /// Revisions of history that are kept by default. Older ones are compacted.
@@ -101,74 +106,76 @@ pub const HISTORY_DEFAULT_REVISIONS: u64 = 100_000;
 /// Longest time to live of a lease, as etcd has it.
 pub const LEASE_TTL_MAX_S: i64 = 9_000_000_000;
 
-/// Leases of a cluster. Each member has all of them in memory.
+/// The most leases that a cluster may have. Each member keeps all of them in memory.
 pub const LEASES_MAX_COUNT: u64 = 500_000;
 
-/// Sessions that are remembered. The least recently used one is forgotten first.
+/// The most client sessions that the cluster remembers in order to recognize retried writes. The least recently used session is
+/// forgotten first.
 pub const SESSIONS_MAX_COUNT: u64 = 10_000;
 
-/// Bytes of encoded replies that are remembered for all sessions together.
+/// The most bytes of encoded replies that the cluster stores to answer retried writes, for all sessions together.
 pub const SESSION_REPLIES_MAX_BYTES: u64 = 64 * 1024 * 1024;
 
 /// Highest revision, and highest version of a key, that is accepted from a backup. Both grow with each write,
 /// and must never reach the end of 64 bits.
 pub const BACKUP_REVISION_MAX: u64 = 1 << 62;
 
-/// Longest life of a join ticket. A ticket is a secret, and a month is long for a secret.
+/// The longest time for which a join ticket can be valid. A ticket is a secret, so it should not stay valid for more than a month.
 pub const JOIN_TICKET_TTL_MAX_S: u64 = 31 * 24 * 60 * 60;
 
 /// Nodes that can join with one ticket.
 pub const JOIN_TICKET_USES_MAX_COUNT: u32 = 1_000;
 
-/// Entries of one log read or one append-entries message, in bytes. It stays well below the 16 MiB
-/// that a message of the wire protocol may have.
+/// The most bytes of entries in one read of the log, or in one append-entries message. This is well below the 16 MiB limit on a
+/// message of the wire protocol.
 pub const APPEND_BATCH_MAX_BYTES: usize = 4 * 1024 * 1024;
 
-/// Time for a read or a write inside the cluster, elections included.
+/// The timeout of a read or a write inside the cluster, including any wait for an election.
 pub const REQUEST_TIMEOUT_MS: u64 = 5_000;
 
 /// Time for a write that may delete many keys, once it has reached the leader. Applying it can take seconds.
 pub const LARGE_DELETE_TIMEOUT_MS: u64 = 30_000;
 
-/// Time for one attempt of a client's read or write. The node's own limit is shorter, so that its answer
-/// arrives first.
+/// A client's timeout for one attempt at a read or a write. The node's own timeout is shorter, so that the node's answer arrives
+/// before the client gives up.
 pub const CLIENT_ATTEMPT_TIMEOUT_MS: u64 = 7_000;
 
 /// Time for a change of the membership, including the time for a learner to catch up.
 pub const MEMBERSHIP_TIMEOUT_MS: u64 = 30_000;
 
-/// Time for an HTTP request in all. The limits inside the cluster are shorter, so that their errors arrive
-/// first.
+/// The overall timeout of an HTTP request. The timeouts inside the cluster are shorter, so that the client gets their errors first.
 pub const HTTP_REQUEST_TIMEOUT_MS: u64 = 35_000;
 
-/// Time for the head of an HTTP request to arrive whole, and for a connection to stay idle. A silent
-/// connection takes the place of another client's.
+/// The timeout for receiving the complete head of an HTTP request, and the longest time for which a connection may stay idle. A
+/// connection that sends nothing occupies a slot that another client could use.
 pub const HTTP_HEADER_TIMEOUT_MS: u64 = 10_000;
 
 /// Largest body of an HTTP request by default. Base64 in JSON is a third longer than the bytes, and escapes are longer
 /// still.
 pub const HTTP_BODY_MAX_BYTES: usize = 6 * 1024 * 1024;
 
-/// Bytes of client requests that a node holds at a time, half for small ones and half for large ones. Further requests
-/// wait.
+/// The most bytes of client requests that a node holds at a time. Half of this is for small requests, and half for large
+/// requests. Further requests wait.
 pub const CLIENT_REQUESTS_MAX_BYTES: usize = 128 * 1024 * 1024;
 
-/// Client requests that a node works on at a time, separately on its client port and from each other node.
-/// Further ones wait.
+/// The most client requests that a node processes at a time. The limit applies separately to the client port, and to the
+/// requests that come from each other node. Further requests wait.
 pub const CLIENT_REQUESTS_MAX_COUNT: usize = 8_192;
 
-/// Time in which the receiver of a backup must take the next piece of it. It outlasts a pause of two minutes.
+/// The time within which a client that downloads a backup must read the next chunk. It is long enough for the client to pause
+/// for two minutes.
 pub const BACKUP_PIECE_TIMEOUT_MS: u64 = 150_000;
 
 /// Time after which the leader ends an idle stream of log entries. It opens a new one when there is something
 /// to send.
 pub const STREAM_IDLE_MS: u64 = 5_000;
 
-/// Pause between two rounds in which a node asks the members who else belongs to the cluster. A node that was
-/// away admits a new leader within about an election timeout, and unknown peers cause no more load than that.
+/// The pause between two rounds of gossip, in which a node asks the members that it knows which other nodes belong to the
+/// cluster. It is short enough that a node that was down admits a leader that joined meanwhile within about one election
+/// timeout. However many unknown peers call, they cause at most one round in each interval.
 pub const VOUCHING_INTERVAL_MS: u64 = 1_000;
 
-/// Time that a stopping node gives to requests in work, and to each of its parts.
+/// The time for which a stopping node waits for requests in flight, and for each of its components to stop.
 pub const STOP_TIMEOUT_MS: u64 = 3_000;
 
 const _: () = assert!(VALUE_MAX_BYTES + KEY_MAX_BYTES < REQUEST_MAX_BYTES);
@@ -184,5 +191,5 @@ const _: () = assert!(RequestLimits::CEILING.json_max_bytes() <= CLIENT_REQUESTS
 /// Warnings and errors that are remembered for a support bundle.
 pub const RECENT_PROBLEMS_MAX_COUNT: usize = 100;
 
-/// Bytes that are remembered of each message.
+/// The most bytes of each warning's or error's message that are kept for a support bundle.
 pub const RECENT_PROBLEM_MAX_BYTES: usize = 1_024;

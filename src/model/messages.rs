@@ -1,9 +1,8 @@
-//! The messages that clients send, members forward and the log holds. `proto/` describes them.
+//! The protobuf messages that clients send, that members forward, and that the log stores. They are defined in `proto/`.
 //!
-//! All packages but `aspen` and `health` are etcd's, as far as Aspen serves them, with the names, field
-//! numbers and types that every client of etcd v3 uses. `aspen` has the header of a write, and Aspen's own
-//! requests. After a change of `proto/`, regenerate the code with
-//! `ASPEN_WRITE_MESSAGES=1 cargo test --package aspen-messages`.
+//! The packages `aspen` and `health` are not etcd's. All others are the parts of etcd's API that Aspen serves, with the names,
+//! field numbers and types that every client of etcd v3 uses. `aspen` has the header of a write, and Aspen's own requests. After
+//! a change in `proto/`, regenerate the code with `ASPEN_WRITE_MESSAGES=1 cargo test --package aspen-messages`.
 
 #[rustfmt::skip]
 #[allow(clippy::doc_markdown)]

@@ -15,7 +15,7 @@ use uuid::Uuid;
 pub struct NodeId(pub u64);
 
 impl NodeId {
-    /// The ID for a message, followed by the member's name if it has one: `3 (berlin)`.
+    /// Formats the ID for messages to people, followed by the member's name if it has one, as in `3 (berlin)`.
     pub fn named(self, name: Option<&str>) -> String {
         name.filter(|name| !name.is_empty())
             .map_or_else(|| self.to_string(), |name| format!("{self} ({name})"))
@@ -63,7 +63,8 @@ impl PublicKey {
 }
 
 impl PublicKey {
-    /// Reads the key from a field of a request that the leader made.
+    /// Converts a bytes field of a logged request to a key. The request must be one that the leader created, because the leader
+    /// always writes a complete key.
     ///
     /// # Panics
     /// If the field does not have 32 bytes.
@@ -127,7 +128,7 @@ impl<'de> Deserialize<'de> for PublicKey {
 pub struct NodeInfo {
     /// The key with which the node authenticates every connection.
     pub public_key: PublicKey,
-    /// Where its iroh endpoint was reachable last; newer addresses may be known at runtime.
+    /// The last known addresses of the node's iroh endpoint. A running node may know newer ones.
     pub addresses: Vec<SocketAddr>,
     /// The relay that it can be reached through.
     pub relay_url: Option<String>,
@@ -140,9 +141,9 @@ pub struct NodeInfo {
 #[serde(transparent)]
 pub struct ClusterId(pub Uuid);
 
-/// The bits of a cluster ID that a recovery keeps, 58 of which are random. The start and the end of the ID
-/// change, because people compare those. These bits show that a backup belongs to the cluster, so the mask
-/// must stay stable.
+/// The mask of the bits that a cluster ID keeps when `aspen-node recover` gives the cluster a new ID. Of these bits, 58 are
+/// random. The start and the end of the ID change, because those are the parts that people compare. The kept bits are used to
+/// check that a backup belongs to the cluster, so this mask must stay stable.
 const ANCESTRY_BITS: u128 = 0x0000_0000_ffff_ffff_ffff_ffff_0000_0000;
 
 impl ClusterId {
@@ -151,7 +152,8 @@ impl ClusterId {
         Self(Uuid::new_v4())
     }
 
-    /// Generates the ID that this cluster has after a recovery.
+    /// Generates the new ID that this cluster gets from `aspen-node recover`. The middle bits are kept, and the others are
+    /// chosen at random.
     #[must_use]
     pub fn successor(self) -> Self {
         let (kept, new) = (self.0.as_u128() & ANCESTRY_BITS, Uuid::new_v4().as_u128() & !ANCESTRY_BITS);

@@ -47,8 +47,8 @@ impl KeyRange {
         let start = Some(start.into()).filter(|start| !start.is_empty()).unwrap_or_else(|| last.clone());
         match end {
             None => Self { key: start, range_end: last },
-            // The range ends before the first key. Use an empty range, because these values of `range_end`
-            // have special meanings in a message.
+            // No key sorts before this `end`, so the range is empty. Return another empty range instead, because in a message an
+            // empty `range_end` means a single key, and a zero byte means no upper limit.
             Some(end) if end.is_empty() || end == last => {
                 Self { key: Bytes::from_static(b"\x01"), range_end: Bytes::from_static(b"\x01") }
             }
@@ -92,7 +92,7 @@ impl KeyRange {
     pub fn validate(&self) -> Result<(), KvError> {
         validate_key(&self.key)?;
         validate_length(&self.key, limits::KEY_MAX_BYTES)?;
-        // The end of a range may be the key after the longest one, which has one byte more.
+        // `range_end` is exclusive, so it may be the immediate successor of a key of the maximum length, which is one byte longer.
         validate_length(&self.range_end, limits::KEY_MAX_BYTES + 1)
     }
 }
@@ -110,8 +110,8 @@ fn prefix_end(prefix: &[u8]) -> Option<Bytes> {
     Some(end.into())
 }
 
-/// Checks the limits on a key that hold whatever a cluster's settings are: it has at least one byte, and fits
-/// into the largest possible request.
+/// Checks the limits on a key that do not depend on a cluster's settings: the key must have at least one byte, and must fit into
+/// the largest request that any setting allows.
 pub(super) fn validate_key(key: &[u8]) -> Result<(), KvError> {
     if key.is_empty() {
         return Err(KvError::EmptyKey);
@@ -158,7 +158,7 @@ impl RangeRequest {
         self.sort_target() != SortTarget::Key || self.sort_order() == SortOrder::Descend
     }
 
-    /// Whether it leaves out keys by their revisions.
+    /// Whether the read filters keys by a minimum or maximum of their create revision or mod revision.
     pub fn is_filtered(&self) -> bool {
         [self.min_mod_revision, self.max_mod_revision, self.min_create_revision, self.max_create_revision]
             .iter()
@@ -199,7 +199,7 @@ pub struct ReadReply {
     pub range: RangeResponse,
     /// Only for stale reads: how old the answer may be.
     pub staleness: Option<Staleness>,
-    /// The reply's reservation in the node's memory for replies.
+    /// The memory that the node has reserved for this reply.
     #[serde(skip)]
     pub share: ReplyShare,
 }

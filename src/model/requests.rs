@@ -74,7 +74,7 @@ impl Request {
         self.op.as_ref().expect("a request is validated before it is used")
     }
 
-    /// Whether its reply may hold keys.
+    /// Whether the reply to this request may contain keys.
     pub fn reads(&self) -> bool {
         match &self.op {
             Some(Op::Put(put)) => put.prev_kv,
@@ -84,8 +84,8 @@ impl Request {
         }
     }
 
-    /// Whether the request may delete any number of keys, however short it is: a range delete, or a lease
-    /// revocation.
+    /// Whether the request may delete an unlimited number of keys, even if the request itself is small. That is true of a range
+    /// delete and of a lease revocation.
     pub fn may_delete_many(&self) -> bool {
         match &self.op {
             Some(Op::DeleteRange(delete)) => !delete.range_end.is_empty(),
@@ -116,8 +116,8 @@ impl Request {
         }
     }
 
-    /// Checks etcd's rule that a transaction puts no key twice, and puts none that it deletes. Aspen's own API has this
-    /// rule only in cluster version 1.
+    /// Checks etcd's rule that a transaction must not put a key twice, or both put and delete the same key. For Aspen's own API,
+    /// this rule applies only in cluster version 1.
     ///
     /// # Errors
     /// [`KvError::DuplicateKey`].
@@ -248,7 +248,8 @@ impl TxnRequest {
         !self.any(&|op| !matches!(op, OneOf::RequestRange(_)))
     }
 
-    /// Whether a node may answer it from its own state: it has ranges and nothing else, and all are serializable.
+    /// Whether a node may answer this transaction from its local state. That is so if its only operations are range reads, and
+    /// all of those have etcd's flag `serializable`.
     pub fn is_serializable(&self) -> bool {
         let is_serializable = |op: &OneOf| matches!(op, OneOf::RequestRange(range) if range.serializable);
         self.any(&is_serializable) && !self.any(&|op| !is_serializable(op))

@@ -1,4 +1,4 @@
-//! Restoring a backup: the steps that go through the log, and what a backup says about itself.
+//! The steps of a restore, each of which is a request in the Raft log, and the metadata that describes a backup.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -18,18 +18,20 @@ impl RestoreStep {
         Self { id: Bytes::copy_from_slice(id.0.as_bytes()), step: Some(step) }
     }
 
-    /// Discards what an earlier restore staged, and begins to stage a backup of this revision.
+    /// Creates the step that begins to restore a backup taken at `revision`. The restore's data is staged until it is committed.
+    /// This step discards what an earlier restore has staged.
     pub fn begin(id: RestoreId, revision: Revision, replace: bool) -> Self {
         Self::of(id, Step::Begin(RestoreBegin { revision: revision.into(), replace }))
     }
 
-    /// Stages one of the [`BackupCatalog::parts`].
+    /// Creates the step that stages one of the [`BackupCatalog::parts`]. The catalog holds a backup's leases, users, roles and
+    /// clients.
     pub fn catalog(id: RestoreId, part: BackupCatalog) -> Self {
         Self::of(id, Step::Catalog(RestoreCatalog { part: Some(part), token_key: Bytes::new() }))
     }
 
-    /// Applies later changes of an import's source, after this restore has committed the source's keys with
-    /// their original revisions.
+    /// Creates a step that keeps an import from another store up to date, by applying the changes that the source store has made
+    /// since the copy. The restore `id` must already have committed the source's keys with their original revisions.
     pub fn mirror(id: RestoreId, number: u64, events: Vec<Event>) -> Self {
         Self::of(id, Step::Mirror(RestoreMirror { number, events }))
     }
@@ -39,7 +41,7 @@ impl RestoreStep {
         Self::of(id, Step::Chunk(RestoreChunk { number, checksum, rows }))
     }
 
-    /// Makes what is staged the content of the store.
+    /// Creates the step that replaces the store's content with the data that the restore has staged.
     pub fn commit(id: RestoreId, totals: BackupTotals) -> Self {
         Self::of(id, Step::Commit(totals))
     }
@@ -50,7 +52,8 @@ impl RestoreStep {
         Self { id, step: Some(Step::Abort(RestoreAbort {})) }
     }
 
-    /// Keeps the keys, and raises the revision.
+    /// Creates the step that raises the store's revision as a restore does, but keeps the keys. It is for a store that has lost
+    /// its newest writes, whose revisions must not be used again.
     pub fn raise_revision(id: RestoreId) -> Self {
         Self::of(id, Step::RaiseRevision(RevisionRaise {}))
     }
@@ -60,8 +63,9 @@ impl RestoreStep {
         Uuid::from_slice(&self.id).ok().map(RestoreId)
     }
 
-    /// Whether the step can be sent again after an unknown outcome. Another restore may have begun meanwhile: a late begin
-    /// would discard what that one has staged, and a late abort without an id would end it.
+    /// Whether the step can safely be sent again after an unknown outcome. The risk is that another restore has begun meanwhile:
+    /// a repeated begin would discard what the other restore has staged, and a repeated abort without an ID would abort the
+    /// other restore.
     pub fn is_idempotent(&self) -> bool {
         self.restore_id().is_some() && !matches!(self.step, Some(Step::Begin(_)))
     }

@@ -13,7 +13,7 @@ use super::{KvError, PutRequest, Request, TxnRequest};
 struct Sizes {
     key_max_bytes: usize,
     value_max_bytes: usize,
-    /// The most comparisons in a transaction, and the most operations in each of its branches.
+    /// The most comparisons in a transaction, and the most operations in each branch of a transaction.
     branch_ops_max_count: usize,
     /// How many more comparisons and operations are allowed in total, including nested transactions. It
     /// counts down from `ops_max_count` during a check.
@@ -28,7 +28,7 @@ impl Request {
     /// [`KvError::KeyTooLarge`], [`KvError::ValueTooLarge`], [`KvError::TooManyOps`] and [`KvError::RequestTooLarge`].
     pub fn ensure_within(&self, limits: &RequestLimits) -> Result<(), KvError> {
         let max_bytes = match &self.op {
-            // A backup must be restorable whatever the settings of the cluster that made it were.
+            // Restore steps are exempt: a backup must be restorable even if it comes from a cluster with higher limits.
             Some(Op::Restore(_)) => return Ok(()),
             // As in etcd, the configured limit applies only to requests that are written to the log.
             Some(Op::Txn(txn)) if txn.only_reads() => limits::REQUEST_CEILING_BYTES,
@@ -113,7 +113,7 @@ impl Sizes {
     }
 
     fn range(&self, key: &[u8], range_end: &[u8]) -> Result<(), KvError> {
-        // The end of a range may be the key after the longest one, which has one byte more.
+        // `range_end` is exclusive, so it may be the immediate successor of a key of the maximum length, which is one byte longer.
         for (bytes, max_bytes) in [(key.len(), self.key_max_bytes), (range_end.len(), self.key_max_bytes + 1)]
         {
             if bytes > max_bytes {

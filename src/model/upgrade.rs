@@ -1,4 +1,5 @@
-//! The downgrade window: the time after an upgrade in which the cluster keeps its version.
+//! Types for the downgrade window: the time after the members' binaries are upgraded during which the cluster version is not yet
+//! raised, so that the previous release can be reinstalled.
 
 use std::collections::BTreeMap;
 
@@ -6,17 +7,17 @@ use serde::{Deserialize, Serialize};
 
 use super::{ClusterVersion, NodeId};
 
-/// A cluster version that a member supports, and the cluster does not have yet.
+/// An upgrade of the cluster version that has not happened yet: at least one member supports a newer version than the cluster's.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingUpgrade {
     /// The newer cluster version.
     pub version: ClusterVersion,
-    /// The earliest end of the downgrade window, in milliseconds of the Unix epoch. Absent if a member's
-    /// `cluster_version_max` or an older build keeps the window open.
+    /// The earliest time at which the downgrade window ends, in milliseconds since 1970. It is absent if the window stays open
+    /// because a member has set `cluster_version_max` or still runs an older build.
     pub rollback_until_ms: Option<u64>,
-    /// For each member that holds the version back, a message that says why.
+    /// For each member that prevents the cluster version from being raised, a message that says why.
     pub held_by: Vec<String>,
-    /// The features that wait for the version.
+    /// The features that stay unavailable until the cluster has this version.
     pub waiting: Vec<String>,
 }
 
@@ -40,9 +41,10 @@ pub struct RollbackTerms {
 pub struct WindowTimer {
     /// The cluster version that the timer is for.
     pub version: ClusterVersion,
-    /// The nodes that have run an older build, in order, each with the number of its last such start.
+    /// The nodes that have run an older build, sorted by ID. The number identifies the node's last start on such a build: it is
+    /// the node's count of starts at that time.
     pub old_starts: Vec<(NodeId, u64)>,
-    /// The time that was counted after all of those starts.
+    /// The time that has been counted since the last of the starts in `old_starts`.
     pub elapsed_ms: u64,
 }
 
@@ -52,7 +54,8 @@ impl WindowTimer {
         Self { version: ClusterVersion::NEWEST, old_starts, elapsed_ms: 0 }
     }
 
-    /// Combines two timers. The longer time counts, unless its timer has missed a start of an older build.
+    /// Combines two timers. The result has the longer elapsed time, except that a timer's time is ignored if that timer does not
+    /// know of a start on an older build that the other timer has recorded.
     #[must_use]
     pub fn merge(self, other: &Self) -> Self {
         if other.version != self.version {

@@ -1,12 +1,12 @@
-//! The cluster's version: which requests may be in its log.
+//! The cluster version, which determines which requests may be in the log.
 //!
-//! A member that skips an unknown field applies the request differently from the others, and a member that
-//! refuses the request stops. So a request is logged only once every member runs a build that knows all of
-//! it. The version is part of the replicated state. The leader raises it when all members support the next
-//! one, and it is never lowered.
+//! A member that skips an unknown field applies the request differently from the others, and a member that refuses the request
+//! stops. So a request is logged only once every member runs a build that understands the whole request. The version is part of
+//! the replicated state. The leader raises it when all members support the next version, and it is never lowered.
 //!
-//! [`Request::needs`] has the versions of the released requests, which get no new fields. A new kind of request, or a new
-//! field, belongs in the log's trailer, and gets its version in `LoggedRequest::needs` (`store/mvcc/logged.rs`).
+//! [`Request::needs`] returns the version that each already released request needs. These requests get no new fields. Put a new
+//! kind of request, or a new field, into the trailer that follows the request in a log entry, and give it its version in
+//! `LoggedRequest::needs` (`store/mvcc/logged.rs`).
 
 use std::fmt;
 
@@ -47,12 +47,13 @@ impl ClusterVersion {
     /// reply's limit is truncated instead of refused.
     pub const SECOND: Self = Self(2);
 
-    /// The version whose restores bring users, roles, clients and leases without keys, and can keep the revisions of
-    /// another store.
+    /// From this version on, a restore also restores users, roles, clients, and leases that have no keys. It can also keep the
+    /// revision numbers of the store that the data came from.
     pub const THIRD: Self = Self(3);
 
-    /// The version whose state records departures and machines, so that any leader can complete the removal or replacement of a member.
-    /// Its revisions have times, and its values may be compressed.
+    /// From this version on, the replicated state records which members are about to leave, and the members' machines. Any
+    /// leader can therefore complete the removal or replacement of a member. Revisions also have timestamps, and values may be
+    /// compressed.
     pub const FOURTH: Self = Self(4);
 
     /// The version whose state can distinguish two diverged histories even if their entries have the same log

@@ -12,7 +12,8 @@ use super::{KeyRange, KvError, RequestOp, next_key};
 #[derive(Default)]
 pub(super) struct Written<'r> {
     puts: BTreeSet<&'r [u8]>,
-    /// Deleted ranges that do not overlap, from their first key to their end. An absent end is after the last key.
+    /// The deleted ranges, as a map from each range's first key to its end. The ranges do not overlap. An end of `None` means no
+    /// upper limit.
     deletes: BTreeMap<Bytes, Option<Bytes>>,
 }
 

@@ -1,4 +1,4 @@
-//! Clients and the audit log.
+//! The JSON bodies for clients (programs with their own key or token) and for the audit log.
 
 use std::fmt;
 
@@ -16,7 +16,7 @@ use crate::{AuditRecord, Client, KeyRange, NodeId, PublicKey};
 pub struct RightsForm {
     pub roles: Vec<String>,
     pub prefixes: Vec<String>,
-    /// Each range has its first key, and the key before which it ends.
+    /// The key ranges that the client may use, each as its first key and its exclusive end.
     pub ranges: Vec<[String; 2]>,
     pub read_only: bool,
 }
@@ -68,7 +68,8 @@ impl fmt::Display for RightsForm {
     }
 }
 
-/// `POST /clients`. Without `public_key` and `token`, the client gets a ticket that admits one key.
+/// The body of `POST /clients`. If it sets neither `public_key` nor `token`, the reply has a ticket with which the client can
+/// register one key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NewClientForm {
@@ -86,7 +87,7 @@ pub struct NewClientForm {
     pub ttl_s: Option<u64>,
 }
 
-/// The answer to [`NewClientForm`]. The cluster keeps only a hash of the secret in it.
+/// The answer to [`NewClientForm`], with the new client's secret. The cluster keeps only a hash of that secret.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NewClient {

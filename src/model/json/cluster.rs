@@ -1,5 +1,5 @@
-//! The JSON bodies for health, membership and peers. `GET /cluster`, `POST /init` and the replies to
-//! membership changes have none here, because they serialize the types of [`crate`] directly.
+//! The JSON bodies for health, membership and peers. `GET /cluster`, `POST /init` and the replies to membership changes have no
+//! types here, because they serialize the types of [`crate`] directly.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -89,7 +89,7 @@ pub struct ChangeMembershipForm {
     /// The voters after the change. If it is absent, the current voters stay, except those in `remove`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub voters: Option<BTreeSet<NodeId>>,
-    /// Members that become voters in addition to those.
+    /// Members that become voters, in addition to the voters that the field `voters` selects.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub promote: BTreeSet<NodeId>,
     /// Members that leave the cluster.

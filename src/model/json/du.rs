@@ -13,7 +13,8 @@ pub struct DuForm {
     pub prefix: KeyName,
 }
 
-/// The sizes below a prefix. Each list has only its largest rows, history included, the largest first.
+/// The reply to `POST /du`: the sizes of the keys below a prefix. Each list has only its largest rows, in descending order of
+/// size. A row's size includes its history.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct DuReplyForm {
@@ -23,7 +24,7 @@ pub struct DuReplyForm {
     pub prefixes: Vec<SizeForm>,
     /// Single keys, including deleted ones that have a history.
     pub largest_keys: Vec<SizeForm>,
-    /// Present if the time ran out. This key and those after it are not counted.
+    /// The key at which the measurement stopped, if it ran out of time. This key and all later keys are not counted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stopped_at: Option<KeyName>,
 }
@@ -36,11 +37,11 @@ pub struct SizeForm {
     pub name: KeyName,
     /// Keys that exist.
     pub keys: u64,
-    /// Their bytes.
+    /// The size of the keys that exist, with their current values.
     pub bytes: u64,
     /// Earlier versions and deletions that are not compacted.
     pub history_versions: u64,
-    /// Their bytes.
+    /// The size of the earlier versions and deletions that are not compacted.
     pub history_bytes: u64,
 }
 

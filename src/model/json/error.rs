@@ -21,7 +21,7 @@ pub struct ErrorBody {
     pub message: String,
     /// What to do about it.
     pub action: String,
-    /// Where the leader is, if this is known and matters.
+    /// Where the leader is, if that is known and is relevant to this error.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader: Option<LeaderHint>,
     /// The error's values by field name, such as `max_bytes`, so that a program need not parse the message.

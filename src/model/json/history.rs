@@ -28,26 +28,26 @@ pub struct TimeSpan {
 /// The times of a range of revisions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevisionTimesForm {
-    /// The spans, in ascending order. No span covers compacted revisions, or those from before cluster
-    /// version 4.
+    /// The spans of revisions, in ascending order. Compacted revisions are in no span, and neither are revisions that were made
+    /// before the cluster reached version 4.
     pub spans: Vec<TimeSpan>,
     /// Whether the range continues after the last span.
     pub more: bool,
-    /// The newest revision. It has every write that was acknowledged before `now_ms`.
+    /// The newest revision. It includes every write that was acknowledged before `now_ms`.
     pub revision: u64,
     /// The cluster's time, in milliseconds since 1970.
     pub now_ms: u64,
 }
 
 impl RevisionTimesForm {
-    /// The time of a revision, if a span has it.
+    /// Returns the start of the second in which a revision was made, or `None` if none of the spans contains the revision.
     pub fn time_ms(&self, Revision(revision): Revision) -> Option<u64> {
         let span = self.spans.get(self.spans.partition_point(|span| span.last < revision))?;
         (span.first <= revision).then_some(span.time_ms)
     }
 }
 
-/// A request for one page of changes: exactly one of `key` and `prefix`.
+/// A request for one page of past changes. Exactly one of `key` and `prefix` must be set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct HistoryForm {

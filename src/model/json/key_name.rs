@@ -1,4 +1,4 @@
-//! Keys and prefixes as `POST /top` and `POST /du` name and group them.
+//! The type with which `POST /top` and `POST /du` show keys and prefixes, and group keys by their path segments.
 
 use data_encoding::BASE64;
 use serde::{Deserialize, Serialize};
@@ -28,10 +28,11 @@ impl KeyName {
         Self { bytes: key[..key.len().min(NAME_MAX_BYTES)].to_vec() }
     }
 
-    /// The group of a key below this prefix: the key up to the slash that ends its next path segment. Keys without such a
-    /// slash form one group, which is the prefix itself.
+    /// Returns the group in which `key` is counted: this prefix followed by the key's next path segment and its closing slash.
+    /// For example, below `/registry/`, the key `/registry/pods/a` is in the group `/registry/pods/`. Keys without such a
+    /// closing slash are all grouped under the prefix itself.
     pub fn group_of<'k>(&'k self, key: &'k [u8]) -> &'k [u8] {
-        // A slash right after the prefix begins the segment, as in `/registry/`.
+        // Skip the first byte after the prefix: a slash there opens the segment and does not close it, as in `/registry/`.
         let start = self.bytes.len() + 1;
         let rest = key.get(start..key.len().min(NAME_MAX_BYTES)).unwrap_or_default();
         rest.iter().position(|byte| *byte == b'/').map_or(&self.bytes, |slash| &key[..=start + slash])

@@ -1,4 +1,4 @@
-//! Leases and watches.
+//! The JSON formats of the requests and replies for leases and watches.
 
 use serde::{Deserialize, Serialize};
 
@@ -30,7 +30,7 @@ pub struct LeaseForm {
 pub struct LeaseLeftForm {
     /// Its id.
     pub lease: u64,
-    /// Its time to live when it was granted or renewed.
+    /// Its full time to live in seconds, as it was when the lease was granted or renewed.
     pub ttl_s: u64,
     /// The seconds that remain until it expires.
     pub left_s: u64,

@@ -201,7 +201,7 @@ impl RangeForm {
 }
 
 impl KeyValueForm {
-    /// Converts `kv` to its JSON format. `at` names it in an error.
+    /// Converts `kv` to its JSON format. `at` is the text by which an error message refers to `kv`.
     ///
     /// # Errors
     /// [`FormError::NotUtf8`].

@@ -1,4 +1,5 @@
-//! `POST /restore`: the steps of a restore. Rows, catalogs and events are always in base64.
+//! The JSON bodies of `POST /restore`, which runs one step of a restore. A backup's rows, its catalog (leases, users, roles and
+//! clients) and the changes of an import are always sent in base64.
 
 use data_encoding::BASE64;
 use prost::Message;
@@ -12,7 +13,7 @@ use crate::{
     signed,
 };
 
-/// `POST /backup/stored`: a backup that has reached its destination.
+/// The body of `POST /backup/stored`, which reports that a backup has been stored at its destination.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StoredBackupForm {
@@ -20,34 +21,38 @@ pub struct StoredBackupForm {
     pub location: String,
 }
 
-/// `POST /backup/progress`: how recent a backup chain is.
+/// The body of `POST /backup/progress`, which reports how up to date a backup chain is. A chain is a full backup followed by the
+/// changes since then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ChainProgressForm {
-    /// The chain has every write that is older than this. It is a duration, so the sender's clock does not matter.
+    /// How far the chain lags: it has every write that is older than this many milliseconds. This is a duration and not a
+    /// timestamp, so the sender's clock does not matter.
     pub behind_ms: u32,
 }
 
-/// `GET /backup/catalog`: the leases, users, roles and clients.
+/// The reply to `GET /backup/catalog`. The catalog is what a backup holds besides keys: the leases, users, roles and clients.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CatalogForm {
     /// The CRC32C of the encoded catalog.
     pub checksum: u32,
-    /// The message `BackupCatalog` in base64, unless the request has named this checksum.
+    /// The protobuf message `BackupCatalog` in base64. It is absent if the client sent the same checksum in its request, and so
+    /// already has this catalog.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub catalog: Option<String>,
 }
 
 impl CatalogForm {
-    /// The reply to a client that has the catalog with the checksum `known`.
+    /// Builds the reply. `known` is the checksum of the catalog that the client already has. If it equals `checksum`, the
+    /// catalog is left out.
     pub fn new(encoded: &[u8], checksum: u32, known: Option<u32>) -> Self {
         Self { checksum, catalog: (known != Some(checksum)).then(|| BASE64.encode(encoded)) }
     }
 
-    /// The catalog, if it has changed.
+    /// Decodes the catalog. Returns `None` if the reply left it out, because the client's copy is still current.
     ///
     /// # Errors
-    /// If it cannot be decoded.
+    /// If the catalog cannot be decoded.
     pub fn into_catalog(self) -> Result<Option<BackupCatalog>, FormError> {
         self.catalog.map(|text| decode(text, "catalog")).transpose()
     }
@@ -69,18 +74,18 @@ pub struct RestoreForm {
     /// Throw away what is staged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub abort: Option<AbortRestoreForm>,
-    /// Keep the keys, and raise the revision. It may also be sent as `move_on`.
+    /// Raise the store's revision as a restore would, but keep the store's keys. The name `move_on` is also accepted for this field.
     #[serde(default, alias = "move_on", skip_serializing_if = "Option::is_none")]
     pub raise_revision: Option<RaiseRevisionForm>,
-    /// Stage a part of the catalog.
+    /// Stage a part of the backup's catalog, which holds its leases, users, roles and clients.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub catalog: Option<RestoreCatalogForm>,
-    /// Apply changes that an import's source has made since its keys were copied.
+    /// During an import from another store, apply the changes that the source store has made since its keys were copied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mirror: Option<RestoreMirrorForm>,
 }
 
-/// A part of a backup's catalog.
+/// The step that stages one part of a backup's catalog, which holds its leases, users, roles and clients.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RestoreCatalogForm {
@@ -90,7 +95,8 @@ pub struct RestoreCatalogForm {
     pub part: String,
 }
 
-/// Changes that an import's source has made since its keys were copied.
+/// The step that keeps an import from another store up to date. It applies the changes that the source store has made since its
+/// keys were copied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RestoreMirrorForm {
@@ -106,7 +112,8 @@ pub struct RestoreReplyForm {
     /// The fields that the reply to every write has.
     #[serde(flatten)]
     pub write: WriteReplyForm,
-    /// Present for the commit of a restore with a catalog, and for a mirror step.
+    /// What the step did with revisions, users, roles and clients. Only two steps return it: `mirror`, and the `commit` of a
+    /// restore that has staged a catalog.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub report: Option<RestoreReportForm>,
 }
@@ -114,7 +121,7 @@ pub struct RestoreReplyForm {
 /// What a step did with the revisions, users, roles and clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreReportForm {
-    /// The store continues the revisions of the source.
+    /// Whether the store has kept the revision numbers of the store that the data came from, and counts on from them.
     pub revisions_kept: bool,
     /// Users that were added.
     pub added_users: u64,
@@ -128,7 +135,7 @@ pub struct RestoreReportForm {
     pub skipped_names: Vec<String>,
     /// Authentication is on after the commit.
     pub auth_enabled: bool,
-    /// The mirror step had no effect, because a client has changed one of its keys in this store.
+    /// Whether a `mirror` step had no effect, because a key that it would change has also been changed by a client of this store.
     pub changed_in_both: bool,
 }
 

@@ -7,11 +7,11 @@ use serde::{Deserialize, Serialize};
 use super::KeyName;
 use crate::NodeId;
 
-/// Length of a measurement unless the request has one.
+/// The duration of a measurement if the request does not specify one.
 const DEFAULT_DURATION_MS: u64 = 2_000;
 
-/// Longest measurement. It leaves time within the request's timeout to wait for a turn and for the members'
-/// answers.
+/// The longest duration of a measurement. It leaves enough of the request's timeout for the measurement to wait for its turn,
+/// and for the members' answers to arrive.
 const DURATION_MAX_MS: u64 = 20_000;
 
 /// What to measure.
@@ -33,7 +33,7 @@ impl TopForm {
     }
 }
 
-/// The load during one measurement. Each list has only its heaviest rows, the heaviest first.
+/// The reply to `POST /top`: the load during one measurement. Each list has only the rows with the highest load, in descending order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct TopReplyForm {
@@ -62,7 +62,7 @@ pub struct TopRowForm {
     /// The client's TCP port, in the row of a connection.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
-    /// The member at the other end, in the row of a connection.
+    /// The member that serves the connection. It is set only in the row of a connection.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node_id: Option<NodeId>,
     /// `user NAME`, `client NAME` or `node token`, if the client has credentials.
@@ -80,15 +80,15 @@ pub struct TopRowForm {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct LoadForm {
-    /// Requests that have ended, and messages of streams such as lease renewals.
+    /// The number of requests that have ended, plus the number of messages on streams, such as lease renewals.
     pub requests: u64,
-    /// Those that have failed, or that the client has abandoned.
+    /// How many of `requests` have failed, or were abandoned by the client.
     pub errors: u64,
     /// Bytes of requests.
     pub received_bytes: u64,
     /// Bytes of responses and watch events.
     pub sent_bytes: u64,
-    /// Watches that are open at the end.
+    /// The number of watches that are open when the measurement ends.
     pub watches: u64,
 }
 

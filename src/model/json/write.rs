@@ -1,4 +1,4 @@
-//! `POST /write`: the operations.
+//! The JSON request body of `POST /write`, and the operations that it can contain.
 
 use std::fmt::{self, Display};
 
@@ -43,7 +43,7 @@ pub struct WriteForm {
     /// The encoding of keys and values in this request and its reply.
     #[serde(default, skip_serializing_if = "Encoding::is_default")]
     pub encoding: Encoding,
-    /// Apply the write twice. This field exists only in the build with which upgrades are tested.
+    /// Apply the write twice. This field exists only in a special build, which the upgrade tests use as the next release.
     #[cfg(feature = "next-version")]
     #[serde(default, skip_serializing)]
     pub runs_twice: bool,
@@ -70,7 +70,7 @@ pub struct PrefixForm {
     pub prefix: String,
 }
 
-/// The keys of a span.
+/// The range of keys to delete, from `start` up to but excluding `end`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DeleteRangeForm {
@@ -179,7 +179,7 @@ pub struct CompactForm {
     pub revision: u64,
 }
 
-/// A session and the write's number in it.
+/// Identifies a write by a client's session and a sequence number, so that the cluster applies it only once if it is retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SessionForm {
@@ -187,12 +187,13 @@ pub struct SessionForm {
     pub id: Uuid,
     /// The write's number in its session, from 1 on. A retry repeats it.
     pub sequence: u64,
-    /// A revision that the client had seen before it first sent this write.
+    /// A revision that the client had seen before it first sent this write. The cluster refuses an unknown session if it may
+    /// have forgotten any session since that revision, because it then cannot tell a new write from a retry.
     #[serde(default)]
     pub since: u64,
 }
 
-/// A position in a list of a request, which errors show as `txn.success[2]`.
+/// The name of a list in a request, and an index into that list. Error messages show it as, for example, `txn.success[2]`.
 struct At(&'static str, usize);
 
 impl Display for At {
@@ -223,7 +224,8 @@ impl WriteForm {
             txn.into_txn(encoding)?.into()
         } else {
             let CompactForm { revision } = self.compact.expect("exactly one operation was sent");
-            // The compaction is physical, because an operator who compacts by hand is waiting for disk space.
+            // Request a physical compaction in etcd's sense, because an operator who compacts by hand is waiting for disk space
+            // to be freed.
             CompactionRequest { revision: signed(revision), physical: true }.into()
         };
         let session = self.session.map(|form| Session::of(form.id, form.sequence, signed(form.since).into()));
