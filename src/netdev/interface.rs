@@ -1,4 +1,5 @@
-//! The interfaces that netwatch sees: those that the process has chosen, or else all.
+//! The list of network interfaces that netwatch, iroh's network monitor, gets. It has all of the machine's interfaces, unless
+//! the process has chosen some with `show_only`.
 
 use std::sync::OnceLock;
 
@@ -40,12 +41,14 @@ impl Interface {
     }
 }
 
-/// Makes [`get_interfaces`] call `list`. The first call counts, for the whole process, because netwatch takes no arguments.
+/// Makes [`get_interfaces`] return the result of `list`. The choice is global to the process, because netwatch passes no
+/// arguments that could carry it. Only the first call of this function has an effect.
 pub fn show_only(list: impl Fn() -> Vec<Interface> + Send + Sync + 'static) {
     SHOWN.get_or_init(|| Box::new(list));
 }
 
-/// netwatch calls this at its start, and after each change that it learns of.
+/// Returns the interfaces that the process has chosen with `show_only`, or else all interfaces. netwatch calls this when it
+/// starts, and after each network change that it detects.
 pub fn get_interfaces() -> Vec<Interface> {
     if let Some(list) = SHOWN.get() {
         return list();
@@ -57,7 +60,7 @@ pub fn get_interfaces() -> Vec<Interface> {
     netlink::list().map(|listing| listing.links.values().map(of_link).collect()).unwrap_or_default()
 }
 
-/// No hardware address is reported.
+/// A MAC address. The type has no values, because this crate never reports hardware addresses.
 pub enum MacAddr {}
 
 impl MacAddr {
@@ -67,7 +70,8 @@ impl MacAddr {
 }
 
 pub mod ipv6_addr_flags {
-    /// None is ever set, because the process has already chosen among the addresses.
+    /// The flags of an IPv6 address, which netwatch reads. They are always false, because the process has already chosen which
+    /// addresses to use.
     #[derive(Clone, Copy, Default)]
     pub struct Ipv6AddrFlags {
         pub deprecated: bool,

@@ -1,10 +1,10 @@
 //! Lists this machine's interfaces for `aspen-transport`, and for netwatch, which is iroh's network monitor.
 //!
-//! netwatch gets this crate in place of the registry's `netdev` (ADR 0060), so all names outside [`netlink`] are those
-//! that netwatch uses.
+//! netwatch is built with this crate instead of `netdev` from crates.io (ADR 0060). So everything outside [`netlink`] has the
+//! names that netwatch expects from `netdev`.
 //!
 //! # Invariants
-//! No route is read. The registry's crate lists all routes on the calling thread, which can take minutes.
+//! This crate never reads routes. The original `netdev` lists all routes on the calling thread, which can take minutes.
 
 pub mod interface;
 pub mod netlink;
@@ -20,14 +20,14 @@ pub struct Gateway {
     pub ipv6: Vec<Ipv6Addr>,
 }
 
-/// Always fails. Only iroh's port mapper asks, which Aspen turns off.
+/// Always fails. Its only caller is iroh's port mapper, which Aspen turns off.
 pub fn get_default_gateway() -> io::Result<Gateway> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
 pub mod net {
     pub mod ip {
-        /// Only the port mapper asks for this too.
+        /// Always returns `None`. Its only caller is iroh's port mapper, which Aspen turns off.
         pub fn get_local_ipaddr() -> Option<std::net::IpAddr> {
             None
         }
