@@ -1,7 +1,7 @@
-//! `--check-config`: the checks of a start, with the same errors and without its effects.
+//! `--check-config`: runs the checks that a node runs at startup, and reports the same errors, but has no side effects.
 //!
-//! It must never create, lock or change a file, or open a port, because the node may be running. Corruption of the stored
-//! data is left to `aspen-node verify`.
+//! It must never create, lock or change a file, or open a port, because the node may be running. Corruption of the stored data
+//! is left to `aspen-node verify`.
 
 use std::path::Path;
 
@@ -21,8 +21,8 @@ use crate::startup::files::check_files;
 use crate::startup::peers::{apply_peers, book, check_id, listed_id};
 use crate::startup::resources::{read_join_ticket, refuse_missing_metadata};
 
-/// Refuses settings, and files that they name, with which the node would not start. Returns a warning for each user and
-/// each entry of `peers` that it would ignore. It blocks.
+/// Checks that a node could start with these settings and with the files that they name. Returns a warning for each declared
+/// user and each entry of `peers` that the node would ignore. This function blocks.
 ///
 /// # Errors
 /// The [`NodeError`] with which the start would fail.
@@ -50,14 +50,14 @@ fn check_data_dir(config: &Config) -> Result<Vec<IgnoredPeer>, NodeError> {
         return Err(NodeError::OtherBackend { dir: dir.to_owned(), holds: HIQLITE_DIR, backend: "hiqlite" });
     }
     let identity = Identity::find(dir, config.secret_key_file.as_deref(), config.credentials_dir.as_deref())?;
-    // Without a stored key, a real start would generate one too.
+    // If no key is stored, check with a newly generated key, because a real start would generate one too.
     let key = identity
         .map_or_else(|| PublicKey(*SecretKey::generate().public().as_bytes()), |own| own.public_key());
     refuse_missing_metadata(&Medium::new(config.storage), dir)?;
     match Metadata::read_only(dir) {
         Ok(stored) => check_member(config, dir, key, stored.filter(|_| config.storage == Storage::Redb)),
         Err(error @ MetadataError::NewerFormat { .. }) => Err(error.into()),
-        // A running node may be writing it.
+        // Ignore other errors, because a running node may be writing the metadata right now.
         Err(_) => Ok(Vec::new()),
     }
 }
@@ -94,7 +94,7 @@ fn check_member(
             }
             book(config, &stored).map(|(_, ignored)| ignored)
         }
-        // The cluster assigns the ID.
+        // With a join ticket or `initial_cluster`, the cluster assigns the node ID, so there is no ID to check yet.
         _ if ticket.is_some() || !config.initial_cluster.is_empty() => Ok(Vec::new()),
         Some(_) => Err(MetadataError::Unnamed.into()),
         None => check_peers(config, AddressBook::new(node_id.unwrap_or(NodeId(1)), key)),

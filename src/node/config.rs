@@ -1,15 +1,15 @@
-//! Settings: defaults, environment, file and flags in layers, checked once before anything opens.
+//! Loads a node's settings from four layers, and validates them once, before anything is opened.
 //!
-//! A later layer wins: defaults < `ASPEN_*` environment < TOML file < flags. Every key, its default and its
-//! allowed values are in one table (`keys`), from which all layers are read and checked. An error names the
-//! key, the layer that set it, and what is allowed. Loading must never open a port, create a file, or show a
-//! secret: settings hold paths of secret files, not their content.
+//! A later layer wins: defaults < `ASPEN_*` environment < TOML file < flags. One table (`keys`) has every key with its default
+//! and its allowed values, and all layers are read and checked against it. An error names the key, the layer that set it, and
+//! what is allowed. Loading must never open a port, create a file, or show a secret: settings hold the paths of secret files,
+//! not their content.
 //!
 //! # Invariants
 //!
-//! A file is at most `CONFIG_FILE_MAX_BYTES` long. In a loaded [`Config`] heartbeats fit twice into the
-//! shortest election timeout, HTTP beyond loopback has a token, and every number is within its range in
-//! `keys.rs`.
+//! A file is at most `CONFIG_FILE_MAX_BYTES` long. In a loaded [`Config`], the shortest election timeout is at least twice the
+//! heartbeat interval, an HTTP address other than loopback requires a token or client certificates, and every number is within
+//! its range in `keys.rs`.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -72,11 +72,11 @@ pub use self::hiqlite::{HiqliteConfig, HiqliteMode, HiqliteTls};
 pub use self::key::Key;
 pub use self::keys::KEYS;
 
-/// Largest configuration file. A thousand peers fit, and a wrong path to some large file does not fill the
-/// memory.
+/// The size limit of a configuration file. It is large enough for a thousand peers. It keeps the node from filling its memory if
+/// the path mistakenly names some large file.
 const CONFIG_FILE_MAX_BYTES: u64 = 1024 * 1024;
 
-/// The names of a join ticket and of the token for HTTP among systemd's credentials. They must stay stable.
+/// The names of the systemd credentials that hold the join ticket and the HTTP token. They must stay stable.
 const JOIN_TICKET_CREDENTIAL: &str = "join-ticket";
 const HTTP_TOKEN_CREDENTIAL: &str = "http-token";
 
@@ -99,9 +99,9 @@ pub struct Config {
     pub unix_socket_mode: Option<SocketMode>,
     /// The name or number of that socket's group.
     pub unix_socket_group: Option<String>,
-    /// The URLs that the member list shows for this node. Empty: one is derived from `http_addr`.
+    /// The URLs that the member list shows for this node. If the list is empty, one URL is derived from `http_addr`.
     pub advertise_client_urls: Vec<ClientUrl>,
-    /// Further host names that requests without a token may be addressed to.
+    /// Additional host names under which the node accepts HTTP requests that carry no token.
     pub allowed_hosts: Vec<AllowedHost>,
     /// Where probes and metrics are also served, without TLS and without a token.
     #[serde(default, deserialize_with = "listen_addr::optional")]
@@ -120,11 +120,11 @@ pub struct Config {
     pub iroh_addr: SocketAddr,
     /// The relays in use.
     pub iroh_relay: Relay,
-    /// Which kinds of paths to other nodes are used.
+    /// Which kinds of network paths are used to reach other nodes, such as direct paths or paths through a relay.
     pub iroh_paths: Paths,
-    /// The networks of this machine that direct paths may use; empty: all.
+    /// The local networks that direct, unrelayed connections to other nodes may use. If the list is empty, all are allowed.
     pub iroh_allow: Vec<Network>,
-    /// The networks that direct paths must not use.
+    /// The networks that direct, unrelayed connections to other nodes must not use.
     pub iroh_deny: Vec<Network>,
     /// Where this node serves a relay.
     #[serde(default, deserialize_with = "listen_addr::optional")]
@@ -136,21 +136,22 @@ pub struct Config {
     pub secret_key_file: Option<PathBuf>,
     /// Other nodes.
     pub peers: Vec<PeerSetting>,
-    /// Clients that may use `aspen connect`, beside those that the cluster admits.
+    /// The public keys of clients that may use `aspen connect` with this node, in addition to the clients that are registered in
+    /// the cluster.
     pub client_keys: Vec<ClientSetting>,
     /// Whether the node ensures that authentication is on.
     pub auth_enabled: bool,
-    /// The users that the node creates and keeps as declared, by name.
+    /// The users that this node creates in the cluster and keeps in line with these settings, by name.
     #[serde(default)]
     pub users: BTreeMap<String, UserSetting>,
-    /// The roles that the node creates and keeps as declared, by name.
+    /// The roles that this node creates in the cluster and keeps in line with these settings, by name.
     #[serde(default)]
     pub roles: BTreeMap<String, RoleSetting>,
     /// How a new node bootstraps or joins its cluster.
     pub bootstrap: Bootstrap,
-    /// The host names of all nodes, which find each other by them.
+    /// The host names of all nodes of the cluster. The nodes use these names to find each other.
     pub initial_cluster: Vec<String>,
-    /// The file with the secret that those nodes share. Without it, a systemd credential is used.
+    /// The file with the secret that the nodes in `initial_cluster` share. If it is not set, a systemd credential is used.
     pub cluster_secret_file: Option<PathBuf>,
     /// The file with a ticket to join a cluster with.
     pub join_ticket_file: Option<PathBuf>,
@@ -160,13 +161,13 @@ pub struct Config {
     pub name: Option<String>,
     /// Whether a node that has lost its data rejoins automatically.
     pub healing: Healing,
-    /// The first pause between repeated healings of one machine, in seconds.
+    /// The initial backoff, in seconds, for a machine that repeatedly loses its data and rejoins the cluster automatically.
     pub healing_backoff_s: u64,
     /// The time for which a downgrade stays possible, in seconds.
     pub rollback_window_s: u64,
     /// The cluster version does not rise above this.
     pub cluster_version_max: Option<u32>,
-    /// The leadership moves to the healthy voter for which this is highest.
+    /// This node's priority for leadership. Leadership is transferred to the healthy voter with the highest priority.
     pub leader_priority: u32,
     /// Where the data is kept.
     pub storage: Storage,
@@ -176,7 +177,7 @@ pub struct Config {
     pub log_format: LogFormat,
     /// Which logs are written.
     pub log_filter: String,
-    /// The source of the defaults for the timings in `raft`.
+    /// The kind of network between the nodes, which selects the defaults for the timings in `raft`.
     pub network_profile: NetworkProfile,
     /// The number of threads that run tasks. If it is not set, it depends on the number of cores.
     pub threads: Option<u16>,
@@ -196,7 +197,7 @@ pub struct Config {
     pub join: Option<Secret>,
 }
 
-/// What a new node does.
+/// How a node with an empty data directory gets into a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Bootstrap {
@@ -238,7 +239,7 @@ pub enum ControlBackend {
     Hiqlite,
 }
 
-/// The kind of network between the nodes, from which the timings of consensus follow.
+/// The kind of network between the nodes. It selects the default heartbeat interval and election timeouts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum NetworkProfile {
@@ -256,9 +257,10 @@ pub struct RaftConfig {
     pub heartbeat_interval_ms: u64,
     /// Shortest time without a message from the leader after which a follower starts an election.
     pub election_timeout_min_ms: u64,
-    /// Longest such time.
+    /// The upper end of the range of election timeouts, which starts at `election_timeout_min_ms`.
     pub election_timeout_max_ms: u64,
-    /// Time after the last start of a member at which the cluster's version is raised.
+    /// How long the leader waits after the most recent start of any member before it raises the cluster version. If it is set,
+    /// it replaces `rollback_window_s`.
     pub version_raised_after_ms: Option<u64>,
     /// Applied entries after which a snapshot is made.
     pub snapshot_every_entries: u64,
@@ -270,7 +272,7 @@ pub struct RaftConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StorageOptions {
-    /// Page cache of the state. Absent: in proportion to the memory.
+    /// The size of the page cache for the state's database. If it is absent, it is proportional to the available memory.
     pub cache_bytes: Option<u64>,
     /// Longest time between two durable checkpoints of the state.
     pub checkpoint_interval_ms: u64,
@@ -286,7 +288,7 @@ pub struct StorageOptions {
 pub struct KvConfig {
     /// The number of revisions that are kept. If it is absent, history is limited by age and size.
     pub history_revisions: Option<u64>,
-    /// Age below which history is kept, unless `history_revisions` is set.
+    /// The time for which automatic compaction keeps history. It does not apply if `history_revisions` is set.
     pub history_min_age_s: u64,
     /// Time without new data after which a restore is aborted.
     pub restore_idle_timeout_s: u64,
@@ -331,7 +333,8 @@ pub struct Loaded {
     /// The settings.
     pub config: Config,
     values: BTreeMap<&'static str, (Value, Origin)>,
-    /// Variables that begin with `ASPEN_` but are not settings, each with the one that was likely meant.
+    /// The environment variables that begin with `ASPEN_` but are not settings. Each comes with the known variable that was
+    /// probably meant, if there is a similar one.
     unknown_variables: Vec<(String, Option<String>)>,
     etcd_variables: EtcdVariables,
 }
@@ -403,7 +406,8 @@ impl Config {
         self.bootstrap == Bootstrap::Auto && self.peers.is_empty() && self.initial_cluster.is_empty()
     }
 
-    /// Whether the settings say which machines should be members. Other `peers` are only contacts.
+    /// Whether the settings list the machines that should be members, through `initial_cluster`, or through `peers` with a
+    /// static bootstrap. Otherwise, the entries of `peers` are only nodes to contact.
     pub(crate) fn declares_members(&self) -> bool {
         self.bootstrap == Bootstrap::Static || !self.initial_cluster.is_empty()
     }
@@ -413,13 +417,12 @@ impl Config {
         self.peers.iter().map(PeerSetting::peer).collect()
     }
 
-    /// Whether the node may repair its files, or set them aside.
+    /// Whether the node may recover from corrupt data automatically, by repairing its files or by moving them aside and rejoining.
     pub(crate) fn heals(&self) -> bool {
         self.healing == Healing::On && self.storage == Storage::Redb
     }
 
-    /// Returns the relays that the node uses. If none is configured and the node serves a relay, it uses its
-    /// own.
+    /// Returns the relays that the node uses. If no relay is configured but the node serves one itself, it uses that one.
     pub fn relay(&self) -> Relay {
         match (&self.iroh_relay, self.serve_relay) {
             (Relay::Disabled, Some(addr)) => {
@@ -467,12 +470,12 @@ impl Config {
         self.http_token_path().map(read).transpose()
     }
 
-    /// Where that token is: in the configured file, or among systemd's credentials.
+    /// Returns the path of the HTTP token: the configured file, or else a systemd credential.
     pub(crate) fn http_token_path(&self) -> Option<PathBuf> {
         self.http_token_file.clone().or_else(|| self.credential(HTTP_TOKEN_CREDENTIAL))
     }
 
-    /// A credential that systemd has for this unit.
+    /// Returns the path of the systemd credential with this name, if the unit has it.
     fn credential(&self, name: &str) -> Option<PathBuf> {
         self.credentials_dir.as_ref().map(|dir| dir.join(name)).filter(|path| path.exists())
     }

@@ -15,7 +15,8 @@ use rustix::io::Errno;
 
 use super::identity::SECRET_KEY_FILE_NAME;
 
-/// The file with the node's own ticket, for scripts. The name must stay stable.
+/// The name of the file to which the node writes its own ticket (its ID, key and addresses) for scripts to read. The name must
+/// stay stable.
 pub const ENDPOINT_FILE_NAME: &str = "endpoint";
 
 const LOCK_FILE_NAME: &str = "lock";
@@ -23,7 +24,7 @@ const LOCK_FILE_NAME: &str = "lock";
 /// The directory of an embedded Hiqlite node. The name must stay stable.
 pub const HIQLITE_DIR: &str = "hiqlite";
 
-/// Names by which a directory is known as Aspen's. They must stay stable.
+/// The file names that identify a directory as an Aspen data directory. They must stay stable.
 const OWN_NAMES: &[&str] = &[
     "metadata.redb",
     "raft-log",
@@ -80,7 +81,7 @@ pub enum DataDirError {
     Foreign {
         /// The directory.
         path: PathBuf,
-        /// Something in it.
+        /// The name of one of the files that were found in it.
         found: String,
     },
     /// Another process has locked the directory.
@@ -116,7 +117,7 @@ pub enum DataDirError {
         /// What was to be written.
         path: PathBuf,
     },
-    /// Root cannot switch to the user who owns the directory.
+    /// The command runs as root, and cannot switch to the user who owns the data directory.
     #[error(
         "data_dir {} belongs to user {uid}, and root cannot switch to that user: {source}. Run this command as that user",
         path.display()
@@ -196,7 +197,8 @@ impl DataDir {
         Ok(Self { path: path.to_owned() })
     }
 
-    /// Refuses what [`DataDir::open`] would refuse, except a directory that is in use, and changes nothing.
+    /// Runs the checks of [`DataDir::open`] without changing anything. Unlike `open`, it accepts a directory that another
+    /// process has locked.
     pub(crate) fn check(path: &Path) -> Result<(), DataDirError> {
         let existing = match find(path) {
             Ok(_) => refuse_foreign(path).map(|()| path)?,
@@ -223,8 +225,8 @@ impl DataDir {
     }
 }
 
-/// Checks that a data directory is still at its path. Open files outlive their directory, so writes to them
-/// would succeed and be lost.
+/// Checks that a data directory still exists at its path. If the directory is removed, files that are already open stay
+/// writable, so writes would succeed and then be lost.
 #[derive(Clone, Debug)]
 pub(super) struct Presence {
     dir: PathBuf,
@@ -250,7 +252,7 @@ impl Presence {
     }
 }
 
-/// Writes the ticket of the node that holds this directory's lock.
+/// Writes this node's ticket into the file `endpoint` in `dir`. The caller must hold the directory's lock.
 pub(super) fn write_endpoint_file(dir: &Path, ticket: &str) -> Result<(), DataDirError> {
     let path = dir.join(ENDPOINT_FILE_NAME);
     if fs::read_to_string(&path).is_ok_and(|written| written.trim_end() == ticket) {
@@ -263,9 +265,9 @@ pub(super) fn write_endpoint_file(dir: &Path, ticket: &str) -> Result<(), DataDi
     written.map_err(|source| DataDirError::of(&path, source))
 }
 
-/// Creates the directory and its ancestors if they are missing. Until the directory holds a node's data, each
-/// start syncs their parents with `sync_dir`, so that a power cut cannot lose the directory with acknowledged
-/// writes in it.
+/// Creates the directory and any missing ancestors. It then calls `sync_dir` on the parent of each directory in the path, so
+/// that a power cut cannot lose a directory with acknowledged writes in it. Every start repeats these syncs until the directory
+/// holds a node's data.
 fn create(path: &Path, sync_dir: impl Fn(&Path) -> io::Result<()>) -> Result<(), DataDirError> {
     let missing = missing_directories(path);
     match fs::metadata(path) {
@@ -284,14 +286,14 @@ fn create(path: &Path, sync_dir: impl Fn(&Path) -> io::Result<()>) -> Result<(),
     if OWN_NAMES.iter().any(|own| path.join(own).exists()) {
         return Ok(());
     }
-    // Sync from the outermost directory inwards, because an entry is lost if its parent's entry is.
+    // Sync from the outermost directory inwards, because a directory is lost in a crash if its parent is.
     let named: Vec<&Path> = named_directories(path).filter(|dir| dir.file_name().is_some()).collect();
     for dir in named.into_iter().rev() {
         let parent = disk::parent(dir);
         match sync_dir(parent) {
-            // Only a failure for a directory that this call created is an error. An existing one is synced in
-            // case a killed start created it. If this process cannot sync its parent, another user created
-            // it.
+            // A failed sync is an error only if this call created `dir`. A directory that already existed is synced only in case
+            // an earlier start created it and was then killed. If this process cannot sync the parent of such a directory,
+            // another user must have created it.
             Err(source) if missing.contains(&dir) => return Err(DataDirError::of(parent, source)),
             _ => {}
         }
@@ -299,7 +301,7 @@ fn create(path: &Path, sync_dir: impl Fn(&Path) -> io::Result<()>) -> Result<(),
     Ok(())
 }
 
-/// A path's directories, the path itself first.
+/// Returns the path itself, followed by each ancestor that it names.
 fn named_directories(path: &Path) -> impl Iterator<Item = &Path> {
     path.ancestors().take_while(|dir| !dir.as_os_str().is_empty())
 }
@@ -346,20 +348,22 @@ pub(super) fn lock(dir: &File, path: &Path) -> Result<File, DataDirError> {
     let failed = |source| DataDirError::of(&path.join(LOCK_FILE_NAME), source);
     let mut file = open_lock(dir, OFlags::RDWR | OFlags::CREATE).map_err(failed)?;
     file.try_lock().map_err(|error| not_locked(path, &file, error))?;
-    // Overwrite in place. After a truncation, a full disk may have no space for the same bytes.
+    // Overwrite the file in place. If it were truncated first, a full disk might have no space left to write the same number of
+    // bytes again.
     let pid = format!("{}\n", std::process::id());
     match file.write_all(pid.as_bytes()).and_then(|()| file.set_len(pid.len() as u64)) {
-        // The lock works without the process ID. Other processes just cannot name its holder.
+        // Ignore a full disk. The lock works without the process ID, which only lets other processes report who holds it.
         Err(full) if full.kind() == io::ErrorKind::StorageFull => Ok(file),
         written => written.map(|()| file).map_err(failed),
     }
 }
 
-/// Like [`lock`], but changes nothing. Returns `None` if there is no lock file, as in a copy in which no node
-/// has run.
+/// Like [`lock`], but creates and writes no file. Returns `None` if there is no lock file, as in a copy of a data directory on
+/// which no node has run.
 pub(super) fn lock_if_there(dir: &File, path: &Path) -> Result<Option<File>, DataDirError> {
     match open_lock(dir, OFlags::RDONLY) {
-        // NFS grants an exclusive lock only on a file that is open for writing.
+        // Take a shared lock, because the file is open read-only, and NFS grants an exclusive lock only on a file that is open
+        // for writing.
         Ok(file) => match file.try_lock_shared() {
             Ok(()) => Ok(Some(file)),
             Err(error) => Err(not_locked(path, &file, error)),
@@ -376,12 +380,13 @@ fn open_lock(dir: &File, access: OFlags) -> io::Result<File> {
         rustix::fs::statat(dir, LOCK_FILE_NAME, rustix::fs::AtFlags::SYMLINK_NOFOLLOW)
             .is_ok_and(|stat| stat.st_nlink > 1)
     };
-    // A pipe is opened without waiting for its other end.
+    // With `NONBLOCK`, the call does not hang if the lock file turns out to be a named pipe.
     let flags = access | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let file = match rustix::fs::openat(dir, LOCK_FILE_NAME, flags, Mode::RUSR | Mode::WUSR) {
         Ok(file) => File::from(file),
         Err(Errno::LOOP) => return Err(strange()),
-        // The usual advice, to change the owner, would give away the file that a hard link leads to.
+        // Report a hard link specially. The usual error advises changing the owner, which here would hand another user's file to
+        // the node's user.
         Err(Errno::ACCESS) if is_linked() => {
             return Err(io::Error::other("it is a hard link to a file of another user. Remove it"));
         }

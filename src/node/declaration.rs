@@ -1,4 +1,4 @@
-//! The settings that say who this machine is and who its members are, as the node declares them to the leader.
+//! The settings that a node reports to the leader: this machine's name, and which machines should be members of the cluster.
 
 mod initial_cluster;
 
@@ -23,7 +23,7 @@ pub(crate) struct MemberSettings {
 }
 
 impl MemberSettings {
-    /// Reads the cluster secret. It blocks.
+    /// Collects the settings that concern membership. This function blocks, because it reads the cluster secret from its file.
     pub fn of(config: &Config, peers: Vec<Peer>) -> Result<Self, ConfigError> {
         Ok(Self { config: config.clone(), peers, names: InitialCluster::of(config)?, host_name: host_name() })
     }
@@ -41,8 +41,8 @@ impl MemberSettings {
                 forbids_healing: config.healing == Healing::Off,
                 healing_backoff_s: config.healing_backoff_s,
                 lost: std::mem::take(&mut own.lost),
-                // Declare at once that this node has users. Otherwise, other nodes could replace its
-                // passwords before it has compared them.
+                // If this node's settings have users, report that at once, before the node has compared them with the cluster's
+                // users. Otherwise, other nodes could replace the passwords that this node declares in the meantime.
                 users: own.users.take().or_else(|| (!config.users.is_empty()).then(Default::default)),
                 rollback: Some(RollbackTerms {
                     window_s: config.rollback_window_s,
@@ -79,8 +79,8 @@ impl MemberSettings {
             list.iter().find(|listed| listed.public_key == Some(key)).and_then(|listed| listed.name.clone());
         self.config.name.clone().or(declared).unwrap_or_else(|| {
             let host = self.host_name.clone();
-            // The port distinguishes the nodes of one host. It also keeps a numeric host name from looking
-            // like a node ID.
+            // Add the port to the name, to distinguish several nodes on one host. The default port is left out below, except
+            // after a numeric host name, which would otherwise look like a node ID.
             let name = match self.config.iroh_addr.port() {
                 0 => format!("{host}:{}", key.short()),
                 port => format!("{host}:{port}"),

@@ -1,4 +1,4 @@
-//! The peer port and the relay's port, as the settings describe them.
+//! Builds the configuration of the peer port and of the relay's port from the node's settings.
 
 use std::net::SocketAddr;
 
@@ -13,7 +13,8 @@ use crate::config::{Config, NetworkProfile};
 use crate::error::NodeError;
 use crate::identity::Identity;
 
-/// How the node reaches others.
+/// Returns the settings by which this node reaches other nodes: its bind address, its relays and the allowed kinds of paths. If
+/// there is a join ticket, they include a pass for relays that is derived from it.
 pub(crate) fn reach(config: &Config, identity: &Identity, ticket: Option<&JoinTicket>) -> Reach {
     let pass = ticket.map(|ticket| RelayPass::of(ticket, &identity.public_key()));
     Reach { bind_addr: config.iroh_addr, relay: config.relay(), paths: config.iroh_paths, pass }

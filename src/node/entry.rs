@@ -1,7 +1,7 @@
-//! Drives the state machine of [`aspen_membership::entry`], which decides how this machine gets into its cluster and stays there.
+//! Drives the state machine of [`aspen_membership::entry`], which decides how this machine joins its cluster and remains a member.
 //!
-//! The driver holds the secrets, and carries out actions: on a node that is `starting` or `running`. It must
-//! never decide anything, because the simulation does not run it.
+//! The driver keeps the secrets of join tickets, and carries out the state machine's actions, both before Raft runs (`starting`)
+//! and afterwards (`running`). It must never make a decision itself, because the simulation tests run only the state machine.
 
 mod calls;
 pub(crate) mod poll;
@@ -34,7 +34,8 @@ use crate::config::{Bootstrap, Config, Storage};
 use crate::declaration::MemberSettings;
 use crate::error::NodeError;
 
-/// The reason for a restart after the node has stored a new ID, or that it is no longer diverged.
+/// The reason given for a restart that the state machine requests. It does so after the node has stored a new ID, or has
+/// recorded that its data no longer counts as diverged from the cluster's.
 const ADMITTED: &str = "its cluster has admitted this machine";
 
 /// The server, if any, that answers nodes which find this one through `initial_cluster`.
@@ -45,9 +46,9 @@ struct Driver<'a> {
     key: PublicKey,
     settings: watch::Receiver<MemberSettings>,
     secrets: Mutex<BTreeMap<Secret, JoinSecret>>,
-    /// The host names that no call uses at the moment.
+    /// The DNS lookup state of each host name, kept between calls. A call removes a name's entry while it uses it.
     lookups: Mutex<BTreeMap<HostName, PolledName>>,
-    /// The incarnation of the next data directory.
+    /// The random number (incarnation) that will identify the next data directory that this machine creates.
     fresh: u64,
 }
 
@@ -64,7 +65,8 @@ impl<'a> Driver<'a> {
         Self { node, key, settings, secrets, lookups: Mutex::default(), fresh }
     }
 
-    /// Runs until the node is to open its metadata, or to start with the ticket that it returns.
+    /// Runs the state machine, starting with `event`, until it tells the node to open its metadata or to start. Returns the join
+    /// ticket with which to start, if there is one.
     async fn run(&self, mut event: Event) -> Result<Option<JoinTicket>, NodeError> {
         let mut entry = Entry::new(self.settings(), self.fresh);
         let began = Instant::now();
@@ -108,7 +110,7 @@ impl<'a> Driver<'a> {
         }
     }
 
-    /// Carries out an action that has an answer.
+    /// Carries out an action whose result the state machine waits for, and returns that result as the next event.
     async fn call(&self, action: Action) -> Result<Event, NodeError> {
         Ok(match action {
             Action::Pause(time) => {
@@ -231,13 +233,15 @@ fn settings_of(config: &Config, key: PublicKey) -> Settings {
     }
 }
 
-/// See [`entry::has_new_key`].
+/// Whether this member's `key` differs from the key in its data directory and is listed in `peers`, so that the member may ask
+/// for a new ID. See [`entry::has_new_key`].
 pub(crate) fn has_new_key(config: &Config, stored: &Metadata, key: PublicKey) -> bool {
     let settings = Settings { peers: config.listed_peers().unwrap_or_default(), ..settings_of(config, key) };
     entry::has_new_key(&settings, &facts::directory(stored))
 }
 
-/// See [`entry::ticket_of`].
+/// Chooses the join ticket for a data directory that already has an ID: the stored ticket with which it got that ID, or the
+/// `given` one. See [`entry::ticket_of`].
 pub(crate) fn ticket_of(
     config: &Config,
     metadata: &Metadata,
@@ -264,7 +268,8 @@ fn without_secret(ticket: &JoinTicket, secret: Secret) -> Ticket {
     Ticket { cluster_id: ticket.cluster_id, members: ticket.members.clone(), secret }
 }
 
-/// Gives the locked data directory the ID of a stored admission, if there is one. It blocks.
+/// If the cluster has assigned this machine a new node ID that is so far only recorded in a file, switches the data directory
+/// over to that ID. The directory must be locked. This function blocks.
 pub(crate) fn carry_out_admission(dir: &Path, key: PublicKey) -> Result<(), NodeError> {
     let own_cluster = || Metadata::read_only(dir).ok()??.cluster_id();
     let text = |Ticket { cluster_id, mut members, secret }: Ticket<JoinSecret>| {
@@ -275,7 +280,8 @@ pub(crate) fn carry_out_admission(dir: &Path, key: PublicKey) -> Result<(), Node
     Ok(stored_admission::carry_out(&disk, dir, key, own_cluster, text)?)
 }
 
-/// Changes the marker files. A failure is only logged, because the leader's next answer repeats the change.
+/// Runs `change`, which writes or removes the marker files that flag a data directory as diverged or as a copy. A failure is
+/// only logged, because the leader's next answer causes the same change again.
 async fn change_markers(change: impl FnOnce() -> std::io::Result<()> + Send + 'static) {
     if let Err(error) = blocking(change).await {
         tracing::warn!("{error}");

@@ -79,7 +79,7 @@ pub enum NodeError {
     /// A configured peer contradicts the address book.
     #[error("invalid peer in the configuration: {0}")]
     Declare(#[from] DeclareError),
-    /// A new node without an ID cannot find one in its peers.
+    /// A new node has no `node_id`, and cannot take its ID from `peers`, because no entry there has its key.
     #[error(
         "this node has no ID, and its key {key} is not in `peers`: add the key there, or set node_id to a free ID"
     )]
@@ -147,7 +147,8 @@ pub enum NodeError {
     /// The node cannot bind the iroh address.
     #[error(transparent)]
     Bind(#[from] BindError),
-    /// A node that finds its cluster by name has an ID from an earlier start.
+    /// `initial_cluster` is set, but the data directory already has a node ID from an earlier start without that setting, and
+    /// belongs to no cluster.
     #[error("the data directory {} has a node ID from a start without initial_cluster, but belongs to no cluster and holds no data. Empty it, and start the node again", dir.display())]
     UnusedId {
         /// The data directory.
@@ -161,7 +162,7 @@ pub enum NodeError {
     MetadataMissing {
         /// The file.
         path: PathBuf,
-        /// The log or the state, which the directory still has.
+        /// What the directory still holds: the log or the state.
         holds: &'static str,
     },
     /// A recovery was interrupted.
@@ -215,7 +216,7 @@ pub enum NodeError {
     StateBehindLog {
         /// The data directory.
         dir: PathBuf,
-        /// Where the state ends.
+        /// The index of the last entry that the state has applied, if any.
         applied: Option<u64>,
         /// The last entry that the log has purged.
         purged: u64,
@@ -240,7 +241,7 @@ pub enum NodeError {
     /// A single-node cluster could not be bootstrapped.
     #[error("cannot bootstrap a single-node cluster: {0}")]
     Bootstrap(ClusterError),
-    /// The directory is another backend's.
+    /// The data directory holds the data of a backend other than the configured one.
     #[error(
         "{} holds {holds} of the backend {backend}, whose data the configured backend cannot read: give this node its own directory, or start it with that backend",
         dir.display()
@@ -265,11 +266,11 @@ pub enum NodeError {
     /// The node found corruption while it ran.
     #[error("{0}")]
     Corrupt(String),
-    /// The binary must be executed again, for this reason.
+    /// The process must restart by executing its binary again. The text gives the reason.
     #[error("{0}, so it must start again")]
     Restart(&'static str),
-    /// The binary must be executed again to examine the data directory after this failure. See
-    /// [`crate::ProcessContext::failure`].
+    /// The node failed in a way that corruption could explain. The process must execute its binary again, and then examine the
+    /// data directory. The text describes the failure, and is passed on as [`crate::ProcessContext::failure`].
     #[error("{0}")]
     Examine(String),
     /// A supervised task failed while the node ran.
@@ -295,7 +296,8 @@ impl NodeError {
         }
     }
 
-    /// Whether corrupt or missing files in `dir` may be the cause. Data of another cluster or of release 0.1.0 never heals.
+    /// Whether this error may be caused by corrupt or missing files in `dir`, so that automatic healing should be tried. It is
+    /// false for data of another cluster or of release 0.1.0, which is never healed.
     pub(super) fn may_be_corruption(&self, dir: &Path) -> bool {
         match self {
             Self::Metadata(error) => {
@@ -305,7 +307,8 @@ impl NodeError {
                 )
             }
             Self::Log(OpenLogError::Disk(found)) => found.is_corruption(),
-            // The migration reads the metadata first.
+            // The migration reads the metadata first, so its error can also mean corrupt metadata. If `raft.redb` exists, the
+            // data is from release 0.1.0, and is not healed.
             Self::Migration(_) => !dir.join("raft.redb").exists(),
             Self::MetadataMissing { .. }
             | Self::LogMissing { .. }

@@ -8,19 +8,20 @@ use aspen_store::fuzz::{Seeds, changes, chunks, values};
 
 use crate::config;
 
-/// Memory that a target may hold for each byte of its input. An empty operation has two bytes, and 128 once it is decoded,
-/// in a list that has spare capacity and is copied as it grows.
+/// The memory that a target may use for each byte of its input. The factor is high because an empty operation takes two bytes
+/// encoded but 128 bytes decoded, and the list that holds it has spare capacity and is copied as it grows.
 const BYTES_PER_INPUT_BYTE: u64 = 512;
 
 /// Memory that a target may hold whatever its input, for buffers and for an empty store.
 const FIXED_BYTES: u64 = 256 * 1024;
 
-/// The fixed memory of a target that reads a file in chunks. It allocates each chunk by its declared length.
+/// The input-independent memory allowance for a target that reads a file in chunks. It is larger, because such a target
+/// allocates the length that a chunk declares.
 const FILE_FIXED_BYTES: u64 = 8 * 1024 * 1024;
 
 /// One decoder, or all decoders of one protocol.
 pub struct Target {
-    /// Its name, that of its file in `fuzz/fuzz_targets` and of its directory in `fuzz/corpus`.
+    /// The target's name, which is also the name of its file in `fuzz/fuzz_targets` and of its directory in `fuzz/corpus`.
     pub name: &'static str,
     /// Runs the target, and returns whether the decoder accepted the input.
     pub feed: fn(&[u8]) -> bool,
@@ -35,12 +36,14 @@ impl Target {
         Self { fixed_bytes: FILE_FIXED_BYTES, ..self }
     }
 
-    /// A target that holds several copies of its input after LZ4 has expanded it up to 255 times.
+    /// Raises the memory allowance, for a target that decompresses its input with LZ4. That can expand the input up to 255
+    /// times, and the target holds several copies of the result.
     const fn expanding(self) -> Self {
         Self { bytes_per_input_byte: 32 * 255, ..self }
     }
 
-    /// A decoder that runs before its request has reserved memory, and so must build no tree of its input.
+    /// Lowers the memory allowance, for a decoder that runs before memory has been reserved for the request. Such a decoder must
+    /// not build a tree of its input in memory.
     const fn streaming(self) -> Self {
         Self { fixed_bytes: FIXED_BYTES / 4, bytes_per_input_byte: 32, ..self }
     }
@@ -50,7 +53,7 @@ impl Target {
         let max_bytes = self.fixed_bytes + self.bytes_per_input_byte * input.len() as u64;
         let mut is_taken = false;
         let mut measure = || allocation_counter::measure(|| is_taken = (self.feed)(input)).bytes_max;
-        // A first run also initializes what later ones share.
+        // If the limit is exceeded, measure again, because a first run also allocates state that later runs share.
         if measure() > max_bytes {
             let (name, bytes, length) = (self.name, measure(), input.len());
             assert!(

@@ -41,8 +41,8 @@ use crate::reload;
 use crate::startup::resources::{configured_access, listen_for_clients, listen_for_metrics, load_tls};
 use crate::tasks::Tasks;
 
-/// Size of one file of Hiqlite's log. An entry must fit into one file: a request, and the statement around
-/// it.
+/// The size of one file of Hiqlite's log. An entry must fit into one file, and consists of a request and the SQL statement that
+/// wraps it.
 const WAL_BYTES: u32 = 8 * 1024 * 1024;
 
 /// Applied entries after which Hiqlite makes a snapshot.
@@ -52,11 +52,11 @@ const SNAPSHOT_EVERY_ENTRIES: u64 = 10_000;
 /// large the append is.
 const HEARTBEAT_INTERVAL_MS: u64 = 500;
 
-/// Election timeout of embedded nodes on one network, from and to. A follower first waits for the longest
-/// timeout and then for its own, so three heartbeats may be lost.
+/// The minimum and maximum election timeout of embedded nodes on a local network. A follower first waits for the maximum, and
+/// then for its own timeout from this range, so three heartbeats may be lost without an election.
 const ELECTION_LAN_TIMEOUT_MS: (u64, u64) = (600, 1_200);
 
-/// Election timeout of embedded nodes between sites, from and to. These are Hiqlite's defaults.
+/// The minimum and maximum election timeout of embedded nodes at different sites. These are Hiqlite's defaults.
 const ELECTION_WAN_TIMEOUT_MS: (u64, u64) = (1_500, 3_000);
 
 /// Pause between two refreshes of the view of the cluster.
@@ -73,10 +73,11 @@ const _: () = assert!(ELECTION_LAN_TIMEOUT_MS.0 < ELECTION_LAN_TIMEOUT_MS.1);
 const _: () = assert!(ELECTION_LAN_TIMEOUT_MS.1 < ELECTION_WAN_TIMEOUT_MS.0);
 const _: () = assert!(ELECTION_WAN_TIMEOUT_MS.1 <= QUORUM_LOST_AFTER_MS);
 
-/// An unused node ID, under which a waiting node lists its own address a second time. See [`node_config`].
+/// A node ID that no real node has. A node that waits to be added lists its own address a second time under this ID, which keeps
+/// Hiqlite's join loop from spinning. See [`node_config`].
 const ECHO_ID: u64 = u64::MAX;
 
-/// The text that the API returns as the ticket of a process that is only a client.
+/// The text that the API returns in place of a ticket if this process is only a client of a Hiqlite cluster.
 const CLIENT_TICKET: &str = "this process is a client of a Hiqlite cluster and cannot be added as a member";
 
 /// Runs a node on Hiqlite until `stop` is asked for or a task fails permanently.
@@ -175,7 +176,7 @@ pub(super) async fn run(
     }
     systemd::stopping();
     http_stop.cancel();
-    // Hiqlite keeps serving for most of its shutdown, so requests drain at the same time.
+    // Drain the requests in flight while Hiqlite shuts down, because it keeps serving for most of its shutdown.
     let drain = tokio::time::timeout(stop_timeout(), drained.cancelled());
     let (in_flight, ()) = tokio::join!(drain, shut_down(&link));
     if in_flight.is_err() {
@@ -203,14 +204,15 @@ pub(crate) fn check(config: &Config) -> Result<(), NodeError> {
     };
     let (purpose, alternative) = match tls {
         HiqliteTls::Verified => ("hiqlite.tls = \"verified\" needs them", ""),
-        // Hiqlite's HTTP client for joining loads them although it does not use them, and panics if there are none.
+        // To join a cluster, Hiqlite uses an HTTP client that loads the system's CA certificates even without TLS, and panics if
+        // there are none.
         HiqliteTls::Off if joins => (
             "Hiqlite needs them to join a cluster with hiqlite.tls = \"off\"",
             ", or set hiqlite.tls = \"self-signed\" on all nodes",
         ),
         _ => return Ok(()),
     };
-    // This builds the same kind of client.
+    // Test that the CA certificates can be loaded, by building the same kind of HTTP client as Hiqlite does.
     Management::new(String::new(), true, true).map(drop).map_err(|reason| {
         let (source, unset) = match std::env::var_os("SSL_CERT_FILE") {
             Some(file) => (format!("{}, which SSL_CERT_FILE names", file.display()), "unset it and "),
@@ -222,8 +224,8 @@ pub(crate) fn check(config: &Config) -> Result<(), NodeError> {
     })
 }
 
-/// Refuses a directory with another backend's data. Each backend would acknowledge writes that the other
-/// never saw.
+/// Refuses a data directory that holds another backend's data. Otherwise the two backends would keep separate data in it, and
+/// each would acknowledge writes that the other never saw.
 fn refuse_other_backend(dir: &Path, home: &Path, mode: HiqliteMode) -> Result<(), NodeError> {
     let other = [LOG_DIR, STATE_FILE, METADATA_FILE].into_iter().find(|name| dir.join(name).exists());
     if let Some(holds) = other {
@@ -239,7 +241,8 @@ fn refuse_other_backend(dir: &Path, home: &Path, mode: HiqliteMode) -> Result<()
     Ok(())
 }
 
-/// Returns whether the node may bootstrap a cluster, and the notification that lets its Hiqlite task start.
+/// Returns the policy that says whether this node may bootstrap a cluster, which only node 1 may. For node 1, it also returns
+/// the `Notify` that its Hiqlite task waits for before it starts.
 fn bootstrap_policy(
     config: &Config,
     node_id: NodeId,
@@ -291,9 +294,9 @@ fn node_config(
         |id: u64| Node { id, addr_raft: ticket.raft_addr.to_string(), addr_api: ticket.api_addr.to_string() };
     let mut nodes = vec![own(ticket.node_id.0)];
     if ticket.node_id != NodeId(1) && !membership.is_still_member() {
-        // A node that waits to be added asks the other listed nodes in a loop, which spins if there are none.
-        // Listing its own address makes it pause between attempts. The leader is not listed, because only the
-        // leader decides who joins.
+        // A node that waits to be added asks the other listed nodes in a loop, which spins if there are none. Listing the node's
+        // own address under a second ID makes the loop pause between attempts. The leader is not listed, because the node must
+        // not add itself: only the leader decides who joins.
         nodes.push(own(ECHO_ID));
     }
     let tls = (tls != HiqliteTls::Off).then_some(hiqlite::tls::ServerTlsConfig::TlsAutoCertificates);
@@ -317,9 +320,11 @@ fn node_config(
     }
 }
 
-/// Returns the timings of Hiqlite's Raft. A follower waits for the longest election timeout, then for its
-/// own, and checks the time every one and a half heartbeats. Clients of the old leader must then find the new
-/// one: they try five times, a second apart, and then every five seconds.
+/// Returns the timings of Hiqlite's Raft.
+///
+/// These delays add up to the time of a failover. A follower waits for the maximum election timeout, and then for its own
+/// timeout, and it checks its timer only every one and a half heartbeats. Clients of the old leader must then find the new
+/// leader: they try five times, a second apart, and then every five seconds.
 fn raft_config(profile: NetworkProfile) -> RaftConfig {
     let (election_timeout_min, election_timeout_max) = match profile {
         NetworkProfile::Lan => ELECTION_LAN_TIMEOUT_MS,
@@ -491,7 +496,8 @@ fn banner(
     }
 }
 
-/// The agents of a node on Hiqlite, which has none.
+/// The implementation of `NodeAgents` for the Hiqlite backend, which has no agents to report on nodes or to operate on them. It
+/// lists no nodes, and refuses all requests.
 struct NoAgents;
 
 #[async_trait]
@@ -509,7 +515,7 @@ impl NodeAgents for NoAgents {
     }
 }
 
-/// Tickets of embedded nodes.
+/// Provides this node's ticket and parses the tickets of other nodes, for embedded Hiqlite nodes.
 struct Tickets {
     own: String,
 }
@@ -532,7 +538,8 @@ impl PeerExchange for Tickets {
     }
 
     fn draw_join_ticket(&self) -> Option<(String, SecretHash)> {
-        // The cluster refuses to issue this placeholder, and returns the reason.
+        // This backend has no join tickets. Return a placeholder, so that the request goes on to the cluster, which refuses it
+        // with an explanation.
         Some((String::new(), SecretHash([0; 32])))
     }
 

@@ -1,4 +1,5 @@
-//! The process of a node, as its agent sees it.
+//! Gives a node's agent access to the node's process, such as its settings, logs and files. The agent answers requests to report
+//! on this node or to operate on it.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -25,7 +26,7 @@ const FILES_MAX_COUNT: usize = 1_000;
 
 const _: () = assert!(RECENT_PROBLEMS_MAX_COUNT * RECENT_PROBLEM_MAX_BYTES * 8 <= ANSWER_MAX_BYTES / 2);
 
-/// The process that an agent reports on and changes.
+/// This node's process, as the node's agent sees it. The agent uses it to report on the process and to change it.
 pub(super) struct ProcessHost {
     pub logs: LogControl,
     /// The settings in force.
@@ -67,7 +68,7 @@ impl Host for ProcessHost {
 
     fn set_log_filter(&self, filter: Option<&str>) -> Result<(String, String), String> {
         let reason = |error| match error {
-            // The caller's error message already quotes the filter.
+            // Return only the cause, because the caller's error message already quotes the filter.
             TelemetryError::Filter { source, .. } => source.to_string(),
             error => error.to_string(),
         };

@@ -86,7 +86,7 @@ pub struct ProcessContext {
     pub settings: Loaded,
     /// How the settings are read again on a reload.
     pub source: SettingsSource,
-    /// The text of the [`NodeError::Examine`] for which the binary was executed again.
+    /// If the process executed its binary again because of a [`NodeError::Examine`], the text of that error.
     pub failure: Option<String>,
 }
 
@@ -101,7 +101,8 @@ pub fn run(
     announce: fn(&Banner),
 ) -> LocalBoxFuture<'static, Result<(), NodeError>> {
     aspen_raft::ticks::align();
-    // The gauge of refused reloads and the file with their result exist from the start.
+    // Record that the initial settings are in force, so that the gauge `aspen_reload_is_refused` and the file with the last
+    // reload's result exist before the first reload.
     context.source.finish();
     let readiness = Readiness::start(stop.asked.clone(), context.source.unapplied.subscribe());
     #[cfg(feature = "hiqlite")]
@@ -133,7 +134,8 @@ async fn run_on_raft(
         (_, Err(error @ (NodeError::Stopped | NodeError::Restart(_)))) | (false, Err(error)) => {
             return Err(error);
         }
-        // The data directory was just examined, so this error must not cause another examination.
+        // This start followed an examination of the data directory. Return an error that does not cause another restart and
+        // examination.
         (true, Err(error)) => return Err(NodeError::TaskFailed(error.to_string())),
         (_, Ok(node)) => node,
     };
@@ -148,8 +150,8 @@ async fn run_on_raft(
                 () = tasks_stop.cancelled() => {}
             }
         }
-        // These cases do not report `stopping`, because systemd would then not let the unit continue after
-        // the binary is executed again.
+        // In these cases, do not tell systemd that the node is stopping. The process may execute its binary again, and systemd
+        // would not let the unit continue after that notification.
         () = tasks_stop.cancelled() => {}
         _ = node.restart.0.wait() => {}
     }
@@ -162,14 +164,15 @@ struct Node {
     running: StartedServices,
     api: Arc<ApiState>,
     turn: watch::Sender<Option<RestartTurn>>,
-    /// None for a node in memory, which loses no data with its directory.
+    /// Checks that the data directory still exists. It is `None` for an in-memory node, which loses no data if the directory is
+    /// removed.
     presence: Option<Presence>,
     supervision: Supervision,
     scrubber: Scrubber,
     restart: Restart,
     /// Makes the client port finish the requests that it has begun, and take no new ones.
     http_stop: CancellationToken,
-    /// Cancelled once the client port has finished those requests.
+    /// Cancelled once the client port has finished its requests in flight, after `http_stop` was cancelled.
     drained: CancellationToken,
 }
 
@@ -267,7 +270,8 @@ impl Node {
             tasks.once("founder", &started, bootstrap::auto::warn_once_there_are_others);
             bootstrap_if_new(&started.raft, metadata, cluster).await?;
         }
-        // Early clients wait in the listener's queue until here, so that none is refused by a node about to bootstrap.
+        // Serve clients only now. Those that connected earlier have waited in the listener's queue, so that none is refused just
+        // because the node had not bootstrapped its cluster yet.
         tasks.http(port, listeners.metrics, Api::new(api.clone()), drained.clone());
         let api = Arc::new(api);
         Ok(Self {
@@ -284,7 +288,8 @@ impl Node {
         })
     }
 
-    /// Returns when the node is to stop. For a restart, it first waits for this node's turn.
+    /// Waits until the node is asked to stop. If it stops in order to restart, this also waits for its turn, so that voters that
+    /// restart at the same time stop one after the other.
     async fn await_stop(&self, stop: &Stop) {
         stop.asked.cancelled().await;
         let findings = &self.running.services.replica.findings;
@@ -322,7 +327,7 @@ impl Node {
         self.resources.endpoint.close().await;
         match self.supervision.failure() {
             Some(reason) => {
-                // A missing data directory is reported as the cause, whichever task failed first.
+                // If the data directory has disappeared, report that as the cause, whichever task failed first.
                 self.presence.as_ref().map_or(Ok(()), Presence::ensure)?;
                 match self.scrubber.damage().now_or_never() {
                     Some(found) if found.is_corruption() => Err(NodeError::Corrupt(reason.to_owned())),
@@ -345,7 +350,7 @@ pub(crate) async fn bootstrap_if_new(
     metadata: &Metadata,
     cluster: &RaftCluster,
 ) -> Result<(), NodeError> {
-    // Right after a start, Raft's metrics do not show this yet.
+    // Ask Raft itself whether it is initialized, because right after a start its metrics do not show that yet.
     let is_new = !raft.is_initialized().await.map_err(RaftStartError::from)?;
     if is_new && metadata.peers().is_empty() {
         cluster.init().await.map_err(NodeError::Bootstrap)?;

@@ -1,7 +1,7 @@
-//! Logs: to the journal under systemd, as text or JSON on stderr elsewhere.
+//! Sets up logging: to the journal under systemd, and otherwise as text or JSON on stderr.
 //!
-//! It must never write to stdout, which belongs to `--print-config` and its like, and an idle node must log
-//! nothing. So libraries are at `warn` by default.
+//! Logs must never go to stdout, which is reserved for output such as that of `--print-config`. An idle node must log nothing,
+//! so libraries log only at `warn` by default.
 
 mod escaped;
 mod journal;
@@ -30,12 +30,15 @@ use self::recent::RecentProblems;
 use self::writer::Writer;
 pub use self::writer::flush;
 
-/// The default filter. It logs all of Aspen's messages that an operator should see, and only the problems of
-/// libraries. openraft warns of each lost connection again and again, although the transport has already
-/// logged it. The relay server logs an error for each connection that sends invalid data. `openraft::raft`
-/// logs errors that it also returns, even during an orderly stop. The only error of its heartbeats is a reply
-/// that arrives after the stop. `ractor_cluster` warns of each session that ends. netwatch warns again and
-/// again where netlink is not permitted.
+/// The default filter. It logs all of Aspen's messages that an operator should see, and only the problems of libraries. Some
+/// libraries are silenced further:
+///
+/// - openraft warns repeatedly of each lost connection, which the transport has already logged.
+/// - `openraft::raft` logs errors that it also returns, even during an orderly stop.
+/// - openraft's heartbeat module logs only one error: a reply that arrives after the node has stopped.
+/// - The relay server logs an error for each connection that sends invalid data.
+/// - `ractor_cluster` warns of each session that ends.
+/// - netwatch warns repeatedly if netlink is not permitted.
 pub const DEFAULT_FILTER: &str = "warn,aspen=info,aspen_node=info,openraft=error,openraft::raft=off,openraft::core::heartbeat=off,ractor_cluster=error,iroh=error,iroh::socket=off,iroh_relay::server=off,netwatch::netmon=error,noq_proto=error,rustls=error,hiqlite=error,hiqlite::init=off";
 
 /// How logs are written.
@@ -67,12 +70,12 @@ pub enum TelemetryError {
     /// Logging is already set up in this process.
     #[error("logging is already initialized: {0}")]
     AlreadyInstalled(#[from] TryInitError),
-    /// The log that the filter belonged to is gone.
+    /// The filter cannot be replaced, because the tracing subscriber that it belonged to no longer exists.
     #[error("the log filter cannot be changed: {0}")]
     Reload(#[from] reload::Error),
 }
 
-/// Changes what is logged while the node runs, and remembers what went wrong.
+/// A handle with which the log filter can be changed while the node runs. It also keeps the most recent warnings and errors.
 #[derive(Clone, Debug)]
 pub struct LogControl {
     handle: reload::Handle<EnvFilter, Registry>,
@@ -144,7 +147,7 @@ impl LogControl {
     }
 }
 
-/// Reads a filter, such as `info,aspen_transport=debug`. It may use the targets of earlier releases.
+/// Parses a filter, such as `info,aspen_transport=debug`. The filter may name modules by the paths that they had in earlier releases.
 ///
 /// # Errors
 /// [`ParseError`], which names the invalid part.
@@ -154,9 +157,9 @@ pub fn parse_filter(filter: &str) -> Result<EnvFilter, ParseError> {
     EnvFilter::builder().parse(directives.join(","))
 }
 
-/// The directives of [`DEFAULT_FILTER`] that keep libraries quiet under a filter's bare level. Without them, `info` would
-/// log every step of each election. A bare level of `debug` or `trace` gets none, and neither does a library that the
-/// filter names.
+/// Returns the directives of [`DEFAULT_FILTER`] to add to `filter`, so that libraries stay quiet if it sets a global level such
+/// as `info`. Without them, `info` would log every step of each election. Returns none if the global level is `debug` or
+/// `trace`, and none for a library that `filter` names itself.
 fn library_defaults(filter: &str) -> Vec<&'static str> {
     let directives = || filter.split(',').map(str::trim).filter(|directive| !directive.is_empty());
     let bare_level = directives().filter_map(|directive| directive.parse::<LevelFilter>().ok()).next_back();
@@ -201,12 +204,12 @@ pub fn init(
 }
 
 type Filter = reload::Layer<EnvFilter, Registry>;
-/// What an output gets its lines from.
+/// The subscriber that each log output is layered on: the registry with the filter applied.
 type Filtered = Layered<Filter, Registry>;
 type Output = Box<dyn Layer<Filtered> + Send + Sync>;
 
-/// Stacks the outputs on the filter as separate layers. If they formed one layer with it, the filter would be
-/// evaluated at every log statement of every library.
+/// Builds the subscriber, with the filter and each output as separate layers. If the outputs were combined with the filter into
+/// one layer, the filter would be evaluated at every log statement of every library.
 fn subscriber(
     filter: Filter,
     output: Output,
@@ -215,15 +218,15 @@ fn subscriber(
     tracing_subscriber::registry().with(filter).with(output).with(problems).with(filter_fn(has_no_password))
 }
 
-/// Returns false for the lines in which iroh prints its request to a proxy, with the password of the node's
-/// gateway. This is not a directive, because a more specific directive would override it.
+/// Returns false for the debug lines in which iroh prints its request to a proxy, because they contain the password of the
+/// node's gateway. This check is not a filter directive, because a more specific directive would override it.
 fn has_no_password(metadata: &Metadata<'_>) -> bool {
     metadata.target() != "iroh_relay::client::tls" || *metadata.level() < Level::DEBUG
 }
 
 fn output(format: LogFormat, journal_stream: Option<&str>) -> io::Result<(Output, Option<Journal>)> {
     let writer = Writer::start()?;
-    // A sandbox may hide the journal's socket; its stream still takes text.
+    // Fall back to text if the journal's socket cannot be opened, as in some sandboxes. Text on stderr still reaches the journal.
     if format == LogFormat::Auto
         && journal_stream.is_some_and(leads_to_stderr)
         && let Ok(journal) = Journal::open(writer.clone())
@@ -246,7 +249,7 @@ fn leads_to_stderr(journal_stream: &str) -> bool {
     File::from(stderr).metadata().is_ok_and(|metadata| names(journal_stream, metadata.dev(), metadata.ino()))
 }
 
-/// Whether `device:inode` names that file.
+/// Whether `journal_stream`, which has the form `device:inode`, refers to the file with this device and inode.
 fn names(journal_stream: &str, device: u64, inode: u64) -> bool {
     journal_stream
         .split_once(':')

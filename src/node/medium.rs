@@ -1,12 +1,11 @@
-//! Where a node keeps its metadata, log and state: in its data directory, or in memory. Both have the same code above
-//! [`Disk`].
+//! Where a node keeps its metadata, log and state: in its data directory, or in memory. The two differ only in their
+//! implementation of [`Disk`].
 //!
-//! A node in memory still uses its data directory for its lock, its secret key, its ticket and its [`Record`].
+//! An in-memory node still uses its data directory for its lock, its secret key, its ticket and its [`Record`].
 //!
 //! # Invariants
-//! - A node in memory never changes what a node on disk has stored in the same directory.
-//! - A node never starts under an ID whose log and votes it lacks, if that ID was in a cluster with other
-//!   members.
+//! - An in-memory node never changes what a node on disk has stored in the same directory.
+//! - If a node ID was ever in a cluster with other members, a node never starts under that ID without the ID's log and votes.
 
 mod record;
 
@@ -29,13 +28,14 @@ use crate::config::{Config, Storage};
 use crate::memory;
 use crate::os::statvfs;
 
-/// Pause between two reads of the memory limit. It can be raised while the node runs, and a restart would lose the data.
+/// The pause between two reads of the process's memory limit. The limit is read repeatedly, because an operator can raise it
+/// while the node runs, and restarting an in-memory node to apply it would lose the data.
 const LIMIT_CHECK_INTERVAL_MS: u64 = 1_000;
 
 /// Why a node cannot start with its `storage`.
 #[derive(Debug, thiserror::Error)]
 pub enum MediumError {
-    /// The record cannot be read or written.
+    /// The file `in-memory`, which records the node's earlier runs in memory, cannot be read or written.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
     /// The metadata of an earlier start on disk cannot be read.
@@ -47,12 +47,12 @@ pub enum MediumError {
         record.display()
     )]
     Forgotten {
-        /// Its id at that time.
+        /// The ID under which the node ran in memory.
         node_id: NodeId,
-        /// The file that says so.
+        /// The file that records that this ID ran in memory.
         record: PathBuf,
     },
-    /// The node is to run in memory, but has its log and votes on disk.
+    /// The node is configured to run in memory, but the data directory has its log and votes from a run on disk.
     #[error(
         "{} holds the log and the votes of node {node_id}, which has peers. With storage = \"memory\" it would run without them, so it must not start under this ID. Start it with storage = \"redb\", or run `aspen member remove {node_id}` and `aspen ticket new` on another member and start this node with `--join TICKET` and without node_id. Nothing was changed",
         dir.display()
@@ -72,7 +72,7 @@ impl MediumError {
     }
 }
 
-/// What holds the files of a node.
+/// Where a node's files are kept: on disk, or in memory.
 #[derive(Clone, Debug)]
 pub(super) enum Medium {
     DataDir,
@@ -88,8 +88,9 @@ impl Medium {
         }
     }
 
-    /// Refuses an id whose votes this medium lacks, and records the start in the locked data directory. `joins` is whether
-    /// the node has a join ticket, with which it gets a new id. It blocks.
+    /// Refuses to start under a node ID whose earlier votes are not on this medium. Then records in the locked data directory
+    /// whether this start is in memory. `joins` says whether the node has a join ticket, with which it gets a new ID. This
+    /// function blocks.
     pub(super) fn claim(&self, config: &Config, dir: &Path, joins: bool) -> Result<(), MediumError> {
         self.check(config, dir, joins)?;
         let before = Record::read(dir)?;
@@ -113,10 +114,12 @@ impl Medium {
         let is_in_memory = matches!(self, Self::Memory(_));
         let needs_stored = is_in_memory || !before.former_ids.is_empty();
         let stored = if needs_stored { Metadata::read_only(dir)? } else { None };
-        // Without an id or a ticket, a former member would bootstrap a second cluster at its old address.
+        // A node with neither `node_id` nor a join ticket also counts as reusing its former ID. It would otherwise bootstrap a
+        // second cluster at its old address.
         let is_reused = |node_id: &NodeId| config.node_id.map_or(!joins, |given| given == *node_id);
 
-        // A cluster of one on disk may be older than the membership in memory under the same id.
+        // Data on disk does not prove that the node has its votes, if it is from a cluster of one and the same ID also ran in
+        // memory with other members. The run in memory may be the more recent one.
         let is_current = |stored: &Metadata| {
             let is_older = stored.peers().is_empty() && before.former_ids.contains(&stored.node_id());
             stored.cluster_id().is_some() && !is_older
@@ -146,7 +149,7 @@ impl Medium {
         }
     }
 
-    /// Whether a file or a directory is on it.
+    /// Whether a file or a directory exists at `path` on this medium.
     pub(super) fn holds(&self, path: &Path) -> bool {
         self.disk().exists(path).unwrap_or(false)
     }
@@ -160,8 +163,9 @@ impl Medium {
     }
 }
 
-/// Runs beside a node in memory until `stop`. It adjusts the capacity to the memory limit, and records the node's id once
-/// the cluster has other members. It fails if that record cannot be written.
+/// The background task of an in-memory node, which runs until `stop`. It adjusts the in-memory disk's capacity to the memory
+/// limit. Once the cluster has other members, it records the node's ID in the data directory, and fails if that record cannot be
+/// written.
 pub(super) async fn watch(
     disk: Arc<MemoryDisk>,
     raft: RaftHandle,
@@ -181,8 +185,9 @@ async fn follow_limit(disk: Arc<MemoryDisk>) -> Result<(), anyhow::Error> {
     }
 }
 
-/// Records the node's ID once its cluster has other members. If the node is killed before the record is
-/// durable, the other members still refuse it, as they refuse one that lost its disk.
+/// Once the cluster has other members, records the node's ID in the data directory, so that the node cannot restart under that
+/// ID without its votes. If the node is killed before the record is durable, the other members still refuse it, as they refuse
+/// any node that has lost its disk.
 async fn record_membership(raft: RaftHandle, node_id: NodeId, dir: PathBuf) -> Result<(), anyhow::Error> {
     let mut metrics = raft.server_metrics();
     while !metrics.borrow_watched().membership_config.nodes().any(|(member, _)| *member != node_id) {
@@ -199,9 +204,9 @@ async fn record_membership(raft: RaftHandle, node_id: NodeId, dir: PathBuf) -> R
     Ok(tokio::task::spawn_blocking(add).await??)
 }
 
-/// Refuses `verify`, `repair` and `recover` for an in-memory node, which has no data on disk. This error
-/// replaces the result in `locked`, so that the operator is not told to stop the node. The data directory
-/// must be the working directory, and `name` is its path for the message.
+/// Refuses `verify`, `repair` and `recover` for an in-memory node, which has no data on disk. Otherwise it returns `locked`, the
+/// result of locking the data directory. The refusal also replaces an error that the directory is in use, so that the operator
+/// is not told to stop the node. The data directory must be the working directory, and `name` is its path for the message.
 pub(super) fn refuse_offline_tools<T>(
     locked: Result<T, DataDirError>,
     name: &Path,

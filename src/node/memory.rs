@@ -1,6 +1,7 @@
 //! Divides a node's memory among its caches and pools, after reserving what its settings ask for.
 //!
-//! The files of an in-memory node get half of the memory that is left after `PROCESS_BYTES`.
+//! An in-memory node keeps its log and state as files in memory. They may take half of the memory limit that remains after
+//! subtracting `PROCESS_BYTES`.
 
 use aspen_model::limits;
 use aspen_store::memory::{AMPLE_BYTES, MEMORY_MIN_BYTES, MemorySizes};
@@ -9,30 +10,33 @@ use bytesize::ByteSize;
 use crate::config::{Config, Storage};
 use crate::os::memory::{available_bytes, limit_bytes};
 
-/// The files may take the memory divided by this.
+/// The files of an in-memory node may take at most the available memory divided by this number.
 const FILES_DIVISOR: u64 = 2;
 
 /// Memory that a node in memory never uses for its files.
 const PROCESS_BYTES: u64 = 128 * 1024 * 1024;
 
-/// Smallest capacity. An empty node needs a few megabytes to start.
+/// The smallest capacity for the files of an in-memory node. An empty node needs a few megabytes to start.
 const CAPACITY_MIN_BYTES: u64 = 16 * 1024 * 1024;
 
 /// The page cache of an in-memory node takes at most the files' capacity divided by this, because its pages
 /// only copy data that is already in memory.
 const CACHE_DIVISOR: u64 = 16;
 
-/// Copies of a write that a leader can hold: as JSON, decoded, as an entry, for two followers, and for the log and the state.
+/// How many copies of one write a leader can hold at once: the JSON, the decoded request, the log entry, the messages to two
+/// followers, and the copies for the log and the state.
 const REQUEST_COPIES_COUNT: u64 = 10;
 
-/// Chooses the sizes and logs them. It warns if the kernel may kill the node, which could not log anything then.
+/// Chooses the sizes of the node's caches and pools, and logs them. It warns in advance if the memory limit is so low that the
+/// kernel may kill the node, because a killed node cannot log the reason.
 pub(crate) fn sizes(config: &Config) -> MemorySizes {
     let limit = ByteSize(limit_bytes());
     let files_bytes = matches!(config.storage, Storage::Memory).then(|| capacity_bytes(0));
     let cache_max_bytes = files_bytes.map_or(u64::MAX, |bytes| bytes / CACHE_DIVISOR);
     let cache_bytes = config.storage_options.cache_bytes.map(|bytes| bytes.min(cache_max_bytes));
     let cache_beyond_default = |limit_bytes: u64| {
-        // What a larger limit adds to the default cache does not count, because the lowered limit may not add it.
+        // Compare with the default cache for a limit of at most `AMPLE_BYTES`. The default is larger above that limit, but the
+        // limit is lowered below by the result of this closure, and may then no longer provide the larger default.
         let default_bytes = MemorySizes::within(limit_bytes.min(AMPLE_BYTES)).cache_bytes;
         cache_bytes.unwrap_or(0).saturating_sub(default_bytes as u64)
     };
@@ -58,7 +62,8 @@ pub(crate) fn sizes(config: &Config) -> MemorySizes {
     MemorySizes { cache_bytes: usize::try_from(cache.0).unwrap_or(usize::MAX), ..sizes }
 }
 
-/// The capacity for files in memory that have taken `held_bytes` so far. It blocks for a moment.
+/// Returns how many bytes the files of an in-memory node may take in total, given that they already take `held_bytes`. This
+/// function blocks briefly.
 pub(crate) fn capacity_bytes(held_bytes: u64) -> u64 {
     let available = available_bytes().unwrap_or(u64::MAX);
     let of_limit = limit_bytes().saturating_sub(PROCESS_BYTES) / FILES_DIVISOR;

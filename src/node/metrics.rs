@@ -38,7 +38,7 @@ pub const ENTRIES_BUCKETS: &[f64] =
 /// The default buckets of Prometheus, which etcd uses for gRPC.
 const GRPC_BUCKETS: &[f64] = &[0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
-/// What the names of the transport's metrics begin with. Must stay stable.
+/// The prefix of the names of the transport's metrics. It must stay stable.
 const TRANSPORT: &str = "aspen_transport_";
 
 /// Why the metrics registry cannot be set up.
@@ -69,7 +69,8 @@ fn builder() -> Result<PrometheusBuilder, BuildError> {
     let named = |name: &str| Matcher::Full(name.to_owned());
     let doubling =
         |first: f64, count: i32| (0..count).map(|step| first * 2_f64.powi(step)).collect::<Vec<_>>();
-    // Histograms with etcd's names have etcd's buckets. A full name takes precedence over a suffix.
+    // Histograms that have etcd's names also get etcd's buckets. A matcher for a full name takes precedence over a matcher for a
+    // suffix.
     PrometheusBuilder::new()
         .set_buckets_for_metric(named("grpc_server_handling_seconds"), GRPC_BUCKETS)?
         .set_buckets_for_metric(named("etcd_network_peer_round_trip_time_seconds"), &doubling(0.000_1, 16))?
@@ -130,7 +131,8 @@ impl Metrics {
         &self.load
     }
 
-    /// Samples the load and folds the histograms every few seconds. `watchers` counts the open watches.
+    /// Every few seconds, samples the clients' load, and moves the histograms' pending samples into their buckets. `watchers`
+    /// returns the number of open watches.
     pub async fn keep_sampling(&self, watchers: impl Fn() -> u64) -> ! {
         let mut since = Instant::now();
         loop {

@@ -1,8 +1,7 @@
-//! `aspen-node verify`, `repair`, `recover` and `resume`: the data directory of a node that does not run.
+//! `aspen-node verify`, `repair`, `recover` and `resume`: the commands that work on the data directory of a stopped node.
 //!
-//! All take the lock that a running node holds, and work as the directory's owner
-//! (`offline/drop_privileges.rs`). The storage code does the work. This module describes the results, and the
-//! steps that are left to the operator.
+//! All of them take the same lock as a running node, and run as the user who owns the directory (`offline/drop_privileges.rs`).
+//! The storage code does the work. This module describes the results, and the steps that are left to the operator.
 
 mod advice;
 mod drop_privileges;
@@ -81,7 +80,7 @@ pub enum OfflineError {
         /// The cause.
         source: Box<MigrationError>,
     },
-    /// The record of recoveries could not be read or written.
+    /// The file in which the node records the recoveries of its cluster could not be read or written.
     #[error("cannot update {}: {source}. Check the disk, then run this command again", dir.join(RECORD_FILE).display())]
     Record {
         /// The directory.
@@ -173,8 +172,8 @@ pub fn repair(dir: &Path, is_dry: bool) -> Result<Outcome, OfflineError> {
     Ok(Outcome { text, is_healthy: true })
 }
 
-/// Describes what a surviving node holds and what may be lost. With `yes`, it turns the node into a new
-/// cluster.
+/// Recovers from the permanent loss of a majority. Without `yes`, it only describes what this surviving node holds and what may
+/// be lost. With `yes`, it makes the node the only member of a new cluster.
 ///
 /// # Errors
 /// If the node cannot be recovered, or the recovery failed partway.
@@ -212,12 +211,13 @@ pub fn recover(dir: &Path, yes: bool) -> Result<Outcome, OfflineError> {
     Ok(Outcome { text, is_healthy: true })
 }
 
-/// Stores what the node will need to stop the old members, before the recovery removes them.
+/// Records this recovery and the addresses of the other old members, before the recovery removes them from the membership. The
+/// node needs them later to tell those members to stop.
 fn note_recovery(plan: &RecoveryPlan) -> std::io::Result<()> {
     let stored = Metadata::read_only(Path::new(HERE)).map_err(std::io::Error::other)?;
     let Some((stored, from)) = stored.zip(plan.from).filter(|_| !plan.is_unfinished) else { return Ok(()) };
     let lost = plan.members.iter().filter(|member| member.node_id != plan.node_id).map(|member| {
-        // The stored addresses are newer than those in the membership.
+        // Prefer the addresses in the node's metadata, which are newer than those in the membership.
         let known = stored.peers().into_iter().find(|peer| peer.info.public_key == member.info.public_key);
         Peer { node_id: member.node_id, info: known.map_or_else(|| member.info.clone(), |peer| peer.info) }
     });
@@ -229,10 +229,10 @@ fn note_recovery(plan: &RecoveryPlan) -> std::io::Result<()> {
     record_file::save(&record, Path::new(HERE))
 }
 
-/// Lets an old member serve again, although another member was recovered.
+/// Lets a member of the old cluster serve again, although `aspen-node recover` has turned another member into a new cluster.
 ///
 /// # Errors
-/// If the node runs, or the choice cannot be stored.
+/// If the node is running, or this decision cannot be stored.
 pub fn resume(dir: &Path) -> Result<Outcome, OfflineError> {
     let _lock = enter(dir, false)?;
     let failed = |source| OfflineError::Record { dir: dir.to_owned(), source };
@@ -252,11 +252,12 @@ pub fn resume(dir: &Path) -> Result<Outcome, OfflineError> {
     Ok(Outcome { text, is_healthy: true })
 }
 
-/// How empty nodes join the cluster of the directory that this process has entered.
+/// Returns how an empty node joins this node's cluster: through a list of members in the settings, or with a join ticket. The
+/// data directory must be the working directory.
 fn joins_by() -> JoinsBy {
     let has_list = match record_file::load(Path::new(HERE)) {
         Ok(record) if record != Record::default() => record.has_list,
-        // Earlier releases store only how the cluster was bootstrapped.
+        // Earlier releases do not record whether the settings list the members, so infer it from how the cluster was bootstrapped.
         _ => quietly(|| Metadata::read_only(Path::new(HERE)).ok().flatten())
             .is_some_and(|stored| stored.founding().is_some() || !stored.roster().keys.is_empty()),
     };
@@ -267,18 +268,19 @@ const RECOVERY_MIGRATES: &str = "With --yes the directory is migrated, and its n
     Writes that only other members hold are lost, so recover the survivor whose last log entry is the highest:\n\
     compare the term first, then the index (T1-N1.52 is term 1, index 52). Nothing was changed.";
 
-/// The report on a directory that is not migrated yet, followed by `if_intact` unless something is wrong.
+/// Formats the report on a data directory that still has an earlier release's format. The text `if_intact` is appended if no
+/// corruption was found.
 fn unmigrated(dir: &Path, report: &Report, if_intact: &str) -> Outcome {
     let is_healthy = report.damage.is_empty();
     let end = if is_healthy { if_intact } else { "nothing was changed" };
     Outcome { text: format!("{}\n{end}", describe(dir, report)), is_healthy }
 }
 
-/// Path of the directory that this process has entered.
+/// The path of the data directory once `enter` has made it the working directory.
 const HERE: &str = "";
 
-/// Enters a data directory, and locks it. A copy in which no node has run has no lock file, and gets one only
-/// if `is_to_change` is set.
+/// Makes a data directory the working directory, and locks it. A copy of a directory on which no node has run has no lock file.
+/// That file is created only if `is_to_change` is set.
 fn enter(path: &Path, is_to_change: bool) -> Result<Option<File>, DataDirError> {
     let dir = drop_privileges::enter(path)?;
     let locked =
@@ -296,7 +298,7 @@ fn quietly<T>(run: impl FnOnce() -> T) -> T {
     outcome
 }
 
-/// A bar on a terminal, and nothing elsewhere.
+/// Returns a progress bar that is shown only on a terminal.
 fn progress_bar() -> ProgressBar {
     let style = ProgressStyle::with_template("{bar:40} {pos} of {len} log entries applied, {eta} left")
         .expect("the template is valid");
@@ -349,7 +351,8 @@ fn table(checks: &[Check]) -> String {
             FileOutcome::Absent => "absent, not needed",
         };
         let (records, bytes) = (check.records.to_string(), ByteSize(check.bytes).to_string());
-        // The value of `holds` is released as part of the JSON report.
+        // Override the metadata file's description here, for the text report only. `holds` itself cannot change, because it is
+        // part of the released JSON report.
         let contents = if check.file == Path::new(METADATA_FILE) { "identity, peers" } else { check.holds };
         [check.file.display().to_string(), contents.to_owned(), records, bytes, result.to_owned()]
     });
@@ -363,7 +366,7 @@ fn table(checks: &[Check]) -> String {
     table.trim_fmt()
 }
 
-/// What a repair would do.
+/// Describes to the operator what a repair would do.
 fn describe_plan(dir: &Path, plan: &Plan) -> String {
     match &plan.action {
         Action::Nothing => "there is nothing to repair".to_owned(),
@@ -415,7 +418,7 @@ fn describe_repair(plan: &Plan, repaired: &Repaired) -> String {
     text
 }
 
-/// What a survivor holds, and what may be lost.
+/// Describes to the operator what the surviving node holds, and what a recovery from it may lose.
 fn survivor(dir: &Path, plan: &RecoveryPlan) -> String {
     let RecoveryPlan { report, node_id, from, members, last, committed, revision, keys, .. } = plan;
     let mut lines = Vec::new();

@@ -1,4 +1,5 @@
-//! Tickets and known peers for the HTTP API, over the transport.
+//! Lets the HTTP API use the peer transport's tickets and known peers. A ticket is a string that tells others how to reach a
+//! node or a cluster.
 
 use aspen_api::{PeerError, PeerExchange};
 use aspen_model::json::{Connection, KnownPeer};
@@ -10,7 +11,7 @@ use aspen_transport::ticket::join::{JOIN_TICKET_MEMBERS_MAX_COUNT, JoinSecret, J
 use aspen_transport::ticket::node::NodeTicket;
 use async_trait::async_trait;
 
-/// Exchanges tickets at runtime.
+/// Implements `PeerExchange`, through which the HTTP API hands out and accepts tickets while the node runs.
 pub(super) struct Exchange {
     pub dialer: Dialer,
     pub metadata: Metadata,

@@ -31,7 +31,8 @@ use crate::startup::resources::Resources;
 use crate::startup::services::StartedServices;
 use crate::tasks::Tasks;
 
-/// Begins to answer other nodes, and to relay for them if there is a listener for that. Returns the sessions of the actors.
+/// Starts to serve the peer port. If `relay` is given, the node also relays traffic for other nodes on that listener. Returns
+/// the `Connections` that link this node's actors to those of the other members.
 pub(crate) fn serve_peers(
     tasks: &Tasks<'_>,
     Resources { data_dir, endpoint, founders, medium, metadata, members, ticket, .. }: &Resources,
@@ -42,7 +43,7 @@ pub(crate) fn serve_peers(
     restart: &Restart,
 ) -> Result<Connections, NodeError> {
     match data_dir.write_endpoint_file(&NodeTicket(endpoint.own_peer()).to_string()) {
-        // A background task tries again.
+        // The node starts even if the disk is full. A background task writes the file later.
         Err(full @ DataDirError::Full { .. }) => tracing::warn!("{full}"),
         written => written?,
     }

@@ -27,7 +27,7 @@ use crate::os::systemd;
 /// The name of the socket. It must stay stable.
 const SOCKET_FILE: &str = "ready.sock";
 
-/// Time for the read, which takes two round trips.
+/// The timeout of the linearizable read that checks readiness. Such a read takes two round trips.
 const READ_TIMEOUT_MS: u64 = 3_000;
 
 /// Pause after each connection, which limits the load that local users can cause.
@@ -36,14 +36,16 @@ const PAUSE_MS: u64 = 20;
 /// Checks whether this node is ready. Clones share it.
 #[derive(Clone)]
 pub(crate) struct Readiness {
-    /// Weak, so that the store closes when the node stops.
+    /// The state of the client API, once the client port is served. The reference is weak, so that it does not keep the store
+    /// open when the node stops.
     api: Arc<OnceLock<Weak<ApiState>>>,
     asked_to_stop: CancellationToken,
     unapplied: watch::Receiver<Option<&'static str>>,
 }
 
 impl Readiness {
-    /// Answers until the runtime ends, if the process has a runtime directory.
+    /// Starts to answer on the readiness socket, until the tokio runtime ends. No socket is opened if systemd has given the
+    /// process no runtime directory.
     pub fn start(asked_to_stop: CancellationToken, unapplied: watch::Receiver<Option<&'static str>>) -> Self {
         let readiness = Self { api: Arc::default(), asked_to_stop, unapplied };
         if let Some(path) = systemd::runtime_directory().map(|dir| dir.join(SOCKET_FILE)) {
@@ -96,7 +98,7 @@ impl Readiness {
             .await
             .map_err(|_| format!("a linearizable read timed out after {READ_TIMEOUT_MS} ms"))?
             .map_err(|error| format!("a linearizable read failed: {error}"))?;
-        // The leader answers the reads of a node that lags.
+        // A successful read does not show that this node has caught up, because the leader answers the reads of a node that lags.
         let applied = api.cluster.status().applied_index.unwrap_or(0);
         match status.committed_index.unwrap_or(0).saturating_sub(applied) {
             0 => Ok(()),
@@ -106,7 +108,7 @@ impl Readiness {
 }
 
 fn listen(path: &Path) -> io::Result<UnixListener> {
-    // A node that has executed itself again finds its previous socket.
+    // Remove the old socket file, which is left over if the node has executed its binary again.
     fs::remove_file(path).ok();
     let listener = UnixListener::bind(path)?;
     fs::set_permissions(path, Permissions::from_mode(0o666))?;

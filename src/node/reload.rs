@@ -1,9 +1,9 @@
-//! Reloads the settings on SIGHUP: tokens, clients, certificates, the log filter, the leader priority, and
-//! what the node declares.
+//! Reloads the settings on SIGHUP: tokens, clients, certificates, the log filter, the leader priority, and what the node
+//! declares to its cluster, such as the list of members.
 //!
-//! Everything else takes effect with the next start, and the log says what that is. Settings that are refused
-//! change nothing, and the node reports that until a reload succeeds. A reload also refuses files that only the next start
-//! would use, so that a mistake shows while the node still serves.
+//! All other settings take effect at the next start, and the log names those that have changed. If the new settings are refused,
+//! nothing changes, and the node reports the refusal until a reload succeeds. A reload also checks the files that only the next
+//! start would use, so that a mistake shows while the node still serves.
 
 mod findings;
 
@@ -32,13 +32,13 @@ use crate::startup::files::check_files;
 use crate::startup::peers::apply_peers;
 use crate::startup::resources::read_join_ticket;
 
-/// Reads all settings from where they came.
+/// A function that reads all settings again, from the same sources as at the start.
 pub type LoadSettings = Arc<dyn Fn() -> Result<Loaded, anyhow::Error> + Send + Sync>;
 
 /// How the settings of a running node are read again.
 #[derive(Clone)]
 pub struct SettingsSource {
-    /// Reads them.
+    /// Reads the settings.
     pub load: LoadSettings,
     /// Notified when a reload is requested.
     pub asked: Arc<Notify>,
@@ -47,10 +47,10 @@ pub struct SettingsSource {
     pub unapplied: watch::Sender<Option<&'static str>>,
 }
 
-/// Why a node starts again after a reload.
+/// The reason for the restart that a reload causes while the node still waits for its cluster.
 pub(super) const RELOADED: &str = "the node has new settings while it waits for its cluster";
 
-/// The reasons in [`SettingsSource::unapplied`].
+/// This constant and the next are the possible reasons in [`SettingsSource::unapplied`].
 const RELOADING: &str = "it is reloading its settings";
 const REFUSED: &str = "its last reload was refused, and its log says why";
 
@@ -97,7 +97,7 @@ impl SettingsSource {
     }
 }
 
-/// Reloads the tokens and the TLS files of a node on Hiqlite. Never ends.
+/// Handles reload requests on a node with the Hiqlite backend, by reloading the tokens and the TLS files. Never returns.
 #[cfg(feature = "hiqlite")]
 pub(super) async fn tokens(source: SettingsSource, access: AccessList, tls: Option<Tls>) {
     loop {
@@ -119,7 +119,7 @@ pub(super) async fn tokens(source: SettingsSource, access: AccessList, tls: Opti
     }
 }
 
-/// Puts settings in force that were read again.
+/// Handles the reloads of a running node: reads the settings again, and puts them in force.
 #[derive(Clone)]
 pub(super) struct Reload {
     pub source: SettingsSource,
@@ -183,7 +183,8 @@ impl Reload {
         replica.findings.set(RELOAD_REFUSED, Vec::from_iter(is_refused.then(|| findings::refused(&node))));
     }
 
-    /// Whether the node waits to join, and a start would use another ticket. It blocks.
+    /// Whether the node still waits to join a cluster, and `config` gives it a different join ticket than it started with. This
+    /// function blocks.
     fn has_new_ticket(&self, config: &Config) -> bool {
         let is_waiting = self.cluster.status().state == NodeState::WaitingForInit
             || self.service.replica.findings.first_of(WAITS_TO_JOIN).is_some();

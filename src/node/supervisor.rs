@@ -139,7 +139,7 @@ impl Supervision {
     /// Stops all remaining tasks, and the root. No task runs after this returns, unless it blocks its thread.
     pub async fn stop(&self) {
         self.stop.cancel();
-        // Each task's actor waits up to half of this time before it aborts the task.
+        // Wait for twice the stop timeout, because each task's actor waits for up to one stop timeout before it aborts its task.
         self.root.stop_children_and_wait(None, Some(super::stop_timeout() * 2)).await;
         if self.root.stop_and_wait(None, Some(super::stop_timeout())).await.is_err() {
             tracing::debug!("the supervisor had already stopped");
@@ -182,7 +182,7 @@ impl Actor for Supervisor {
         tree: &mut Tree,
     ) -> Result<(), ActorProcessingErr> {
         match message {
-            // The node was asked to stop during the pause before this restart.
+            // Do not restart a failed task if the node was asked to stop during the pause before the restart.
             SupervisorMessage::Run(task) if !task.restarts.is_empty() && tree.stop.is_cancelled() => {}
             SupervisorMessage::Run(task) => spawn(&myself, task, tree).await?,
             SupervisorMessage::Adopt(actor, name) => {

@@ -1,4 +1,4 @@
-//! Runs the tasks of a node under its supervisor. `list` has those of a Raft member.
+//! Runs the tasks of a node under its supervisor. The submodule `list` starts the background tasks of a Raft member.
 
 pub(crate) mod list;
 mod peers;
@@ -26,7 +26,7 @@ const _: () = assert!(TASK_RESTART_PAUSE_MAX_MS * (TASK_RESTARTS_MAX_COUNT as u6
 pub(super) struct Tasks<'a> {
     pub supervision: &'a Supervision,
     pub stop: &'a CancellationToken,
-    /// Ends the HTTP server before the rest.
+    /// Stops the HTTP server. It is separate from `stop`, so that the server can end before the other tasks.
     pub http_stop: &'a CancellationToken,
 }
 
@@ -42,8 +42,8 @@ impl Tasks<'_> {
         self.serve(name, async move { stop.run_until_cancelled(task).await.unwrap_or(Ok(())) });
     }
 
-    /// Answers clients, and probes and scrapers if they have a port of their own. `drained` is cancelled after the last
-    /// reply.
+    /// Starts the task that serves the client port. If `metrics` is given, a second task serves health probes and metrics on
+    /// that port. `drained` is cancelled after the last reply to a client.
     pub fn http(&self, port: ClientPort, metrics: Option<TcpListener>, api: Api, drained: CancellationToken) {
         if let Some(listener) = metrics {
             self.vital("metrics-port", aspen_api::serve_metrics(listener, api.clone()).map(|_| Ok(())));
@@ -85,7 +85,8 @@ impl Tasks<'_> {
         self.housekeeping(name, Arc::new(move || run(handle.clone()).boxed()));
     }
 
-    /// Runs a task that may end: its work is done, or Raft has stopped, which the Raft actor reports.
+    /// Runs a task that is not restarted when it returns. Such a task returns either because its work is done, or because Raft
+    /// has stopped, which the Raft actor reports.
     pub fn once<H, R>(&self, name: &'static str, handle: &H, run: impl Fn(H) -> R + Send + Sync + 'static)
     where
         H: Clone + Send + Sync + 'static,

@@ -1,4 +1,5 @@
-//! A node that bootstraps a cluster by itself, and the warning that it logs once there are other members.
+//! Decides whether a node bootstraps a cluster by itself. Once such a node's cluster has other members, the node warns that
+//! losing its data directory would bootstrap a second cluster.
 
 use crate::config::Config;
 use crate::startup::raft::StartedRaft;

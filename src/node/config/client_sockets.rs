@@ -26,7 +26,8 @@ impl TryFrom<String> for ExtraAddr {
     }
 }
 
-/// The permissions of a socket. Its owner may always connect, which is how a node recognizes a stale one.
+/// The file mode of a Unix socket. It must let the owner connect, because a node detects a stale socket file by trying to
+/// connect to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct SocketMode(u32);

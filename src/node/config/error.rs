@@ -23,7 +23,7 @@ pub enum Origin {
     File(PathBuf),
     /// The flag, with its dashes.
     Flag(String),
-    /// The credential of that name, which systemd has for the unit.
+    /// The systemd credential with this name.
     Credential(&'static str),
 }
 
@@ -60,7 +60,7 @@ pub enum ConfigError {
         /// The cause.
         source: io::Error,
     },
-    /// The file is not TOML, and the refused line has a character that only looks like ASCII.
+    /// The file is not valid TOML, and the line with the error has a non-ASCII character that looks like an ASCII one.
     #[error("the configuration file {} is not valid TOML: line {line} has {found}.\n{source}", path.display())]
     Lookalike {
         /// The file.
@@ -72,7 +72,7 @@ pub enum ConfigError {
         /// The parser's error.
         source: Box<toml::de::Error>,
     },
-    /// The file is longer than any configuration.
+    /// The file exceeds the size limit for configuration files.
     #[error(
         "the configuration file {} is larger than {}. Check that the path names the right file",
         path.display(),
@@ -101,7 +101,7 @@ pub enum ConfigError {
         /// The file.
         path: PathBuf,
     },
-    /// etcd's flags contradict the settings.
+    /// One of the etcd-compatible flags that were given contradicts the node's other settings.
     #[error("{0}")]
     EtcdFlags(&'static str),
     /// A new node would start alone, although the environment describes a larger cluster.
@@ -109,7 +109,7 @@ pub enum ConfigError {
         "ETCD_INITIAL_CLUSTER lists {count} members, but it has no effect here, and this new node would start a cluster of one. Pass --initial-cluster HOST,HOST,HOST and --cluster-secret-file to all nodes, or unset the variable"
     )]
     EtcdInitialCluster {
-        /// The members that it lists.
+        /// The number of members that `ETCD_INITIAL_CLUSTER` lists.
         count: usize,
     },
     /// `initial_cluster` is set, but there is no cluster secret.
@@ -120,7 +120,8 @@ pub enum ConfigError {
     /// The file of the cluster secret cannot be used.
     #[error("cluster_secret_file cannot be used: {0}")]
     ClusterSecret(#[source] SecretFileError),
-    /// A cluster secret that could be guessed, or that differs between editors.
+    /// The cluster secret is short enough to be guessed, or has whitespace or non-ASCII characters, which editors may store
+    /// differently.
     #[error(
         "the cluster secret in cluster_secret_file {} must be one line of {min_bytes} or more random ASCII characters without spaces. Generate one with `head -c 32 /dev/urandom | base64`, and copy it to all nodes",
         path.display()
@@ -128,7 +129,7 @@ pub enum ConfigError {
     ClusterSecretUnfit {
         /// The file.
         path: PathBuf,
-        /// The shortest secret.
+        /// The minimum length of a secret.
         min_bytes: usize,
     },
     /// No such key.
@@ -143,7 +144,7 @@ pub enum ConfigError {
         /// All keys that would be allowed there.
         allowed: String,
     },
-    /// A general setting after the heading of a table.
+    /// A top-level setting was written below the heading of a TOML table, and so became a key of that table.
     #[error(
         "'{key}' in {} is below the heading of the table {table}, so TOML reads it as a key of that table. Move it above the first table",
         path.display()
@@ -151,12 +152,12 @@ pub enum ConfigError {
     BelowTable {
         /// The setting.
         key: String,
-        /// The table that it has become a key of.
+        /// The TOML table below whose heading the setting was written.
         table: String,
         /// The file.
         path: PathBuf,
     },
-    /// A key of a table, somewhere else.
+    /// A key that belongs in a TOML table was written outside of that table.
     #[error("'{key}' in {} belongs to the table {table}. Move it below a line [{table}]", path.display())]
     OutsideTable {
         /// The key, without its table.
@@ -196,7 +197,7 @@ pub enum ConfigError {
         /// Its name.
         variable: String,
     },
-    /// Anyone on the network could read and write.
+    /// The HTTP address can be reached from other machines, but no token is configured. Anyone on the network could read and write.
     #[error(
         "http_addr = {http_addr}, set by {origin}, can be reached from other machines, and \
          http_token_file is not set, so anyone on the network could read and write. Set http_token_file to a \
@@ -237,7 +238,7 @@ pub enum ConfigError {
         /// What is wrong with its text.
         source: aspen_access::declared::PasswordError,
     },
-    /// A syntax error in a line that must not be shown.
+    /// A line has a TOML syntax error. The error does not quote the line, because it may contain a password.
     #[error("line {line} of {} is not valid TOML: {reason}. It is not shown, because it may have a password, which belongs in a password_file", path.display())]
     PasswordLine {
         /// The file.

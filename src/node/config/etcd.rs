@@ -1,5 +1,6 @@
-//! etcd's configuration that a node does not use: `advice` says what to do instead of a flag or the YAML file, and
-//! `variables` reports the environment. The flags that a node accepts are in `etcd_flags`.
+//! Handles the parts of etcd's configuration that an Aspen node does not use. `advice` tells the operator what replaces an
+//! unsupported flag or etcd's YAML file. `variables` warns about etcd's environment variables. The flags of etcd that a node
+//! does accept are in `etcd_flags`.
 
 pub mod advice;
 pub(super) mod variables;

@@ -70,7 +70,7 @@ pub struct EtcdFlags {
 }
 
 impl EtcdFlags {
-    /// Each flag that is set, with the key that it sets and the value.
+    /// Returns each flag that was given, with the key of the Aspen setting that it sets, and that setting's value.
     pub(crate) fn settings(&self) -> impl Iterator<Item = (&'static str, &'static str, String)> {
         let urls = self.listen_client_urls.as_ref();
         let election = |factor: u64| self.election_timeout.map(|ms| (u64::from(ms) * factor).to_string());
@@ -103,8 +103,8 @@ impl EtcdFlags {
         .filter_map(|(flag, key, value)| Some((flag, key, value?)))
     }
 
-    /// Translates `--auto-compaction-retention` to a key and its value. Invalid text is passed on, and is
-    /// refused later as that key's value.
+    /// Translates `--auto-compaction-retention` to the key and value of an Aspen setting. Invalid text is returned as it is, so
+    /// that the validation of that setting refuses it later.
     fn history(&self) -> Option<(&'static str, String)> {
         let amount = self.auto_compaction_retention.clone()?;
         Some(match (self.auto_compaction_mode.as_deref(), seconds(&amount)) {
@@ -114,8 +114,7 @@ impl EtcdFlags {
         })
     }
 
-    /// Returns an error message if the flags imply TLS or authentication that the settings lack, or the
-    /// reverse.
+    /// Returns an error message if etcd's flags and the node's settings disagree on whether TLS or client authentication is on.
     pub(crate) fn contradiction(&self, config: &Config) -> Option<&'static str> {
         let (has_certificate, has_client_ca) = (config.tls_cert.is_some(), config.client_ca.is_some());
         let urls = self.listen_client_urls.as_ref();
@@ -139,14 +138,14 @@ impl EtcdFlags {
 
 fn log_filter(level: &str) -> &str {
     match level {
-        // A plain `debug` would apply to all libraries.
+        // Enable `debug` for Aspen only. A plain `debug` would apply to all libraries too.
         "debug" => "info,aspen=debug",
         "panic" | "fatal" => "error",
         level => level,
     }
 }
 
-/// A number of hours, or a time such as `1h30m`.
+/// Parses a bare number of hours, or a duration such as `1h30m`, and returns it in seconds.
 fn seconds(text: &str) -> Option<u64> {
     if let Ok(hours) = text.parse::<u64>() {
         return hours.checked_mul(3_600);

@@ -1,7 +1,7 @@
 //! The command line of `aspen-node`.
 //!
-//! Flags are kept as text: the same table and the same checks as for the other layers apply, so that
-//! an error reads the same wherever a value was set. The names are stable.
+//! The values of flags are kept as text, and validated by the same table and checks as values from the environment or the
+//! configuration file. An error therefore reads the same wherever the value was set. The names of the flags are stable.
 
 use std::path::PathBuf;
 

@@ -18,7 +18,7 @@ pub(crate) fn config_file(input: &[u8]) -> bool {
         }
     };
     let printed = loaded.render();
-    // A hidden password cannot be read back.
+    // Skip the round trip if the output has masked a password, because the original value cannot be read back.
     if printed.contains(":***@") {
         return true;
     }

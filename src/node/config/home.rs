@@ -1,7 +1,7 @@
-//! Settings whose paths begin with `~`.
+//! Expands a leading `~` in the paths of the settings.
 //!
-//! `~/` is the home directory. Earlier releases created a directory named `~` instead. If such a directory
-//! has data, it stays in use.
+//! `~/` means the home directory. Earlier releases did not expand it, and created a directory that is literally named `~`. If
+//! such a directory has data, the node keeps using it.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};

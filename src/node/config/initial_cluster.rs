@@ -12,7 +12,8 @@ use super::{Bootstrap, Config, ControlBackend, Loaded, Paths, Storage};
 /// The secret's name among systemd's credentials. It must stay stable.
 const CLUSTER_SECRET_CREDENTIAL: &str = "cluster-secret";
 
-/// Shortest cluster secret: 128 random bits in hexadecimal. Anyone who answers at a name can test guesses offline.
+/// The minimum length of a cluster secret: 128 random bits in hexadecimal. The secret must be this strong, because anyone who
+/// answers at one of the host names in `initial_cluster` can then test guesses offline.
 const CLUSTER_SECRET_MIN_BYTES: usize = 32;
 
 impl Config {
@@ -48,7 +49,8 @@ impl Config {
 pub(super) fn check(loaded: &Loaded) -> Result<(), ConfigError> {
     let config = &loaded.config;
     if config.initial_cluster.is_empty() {
-        // Without the names, a node that lost its data would start a cluster of one.
+        // Refuse `cluster_secret_file` without `initial_cluster`. Without that list of hosts, a node that lost its data would
+        // start a cluster of one.
         return match loaded.origin("cluster_secret_file") {
             Origin::Default => Ok(()),
             _ => Err(loaded.refused("cluster_secret_file", "initial_cluster is not set")),

@@ -24,7 +24,8 @@ pub struct Key {
     pub(super) allowed: &'static str,
     /// What it does, in sentences of Markdown.
     pub description: &'static str,
-    /// The flags that set it. Every key outside of tables has one, and a list may have a second for single items.
+    /// The flags that set this key. Every top-level key has a flag. A key whose value is a list may have a second flag, which
+    /// gives one item at a time.
     pub(super) flags: [Option<Flag>; 2],
     /// Whether a change takes effect on SIGHUP, without a restart.
     pub reloadable: bool,
@@ -46,14 +47,15 @@ pub(super) enum Kind {
     Number(RangeInclusive<u64>),
     List,
     Bool,
-    /// Tables under names that the operator chooses. A flag or a variable has them as an inline table of TOML.
+    /// A set of tables whose names the operator chooses, such as `users`. In a flag or an environment variable, the value is
+    /// written as an inline TOML table.
     Tables,
 }
 
 /// The value of a key that no layer sets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Default {
-    /// There is none. The example is a value in TOML.
+    /// The key has no default. `example` is a sample value, written in TOML.
     Unset {
         example: &'static str,
     },
@@ -92,7 +94,7 @@ impl Key {
         format!("ASPEN_{}", self.name.replace('.', "__").to_uppercase())
     }
 
-    /// A value in TOML, if the key has no default.
+    /// Returns an example value, written in TOML, if the key has no default.
     pub fn example(&self) -> Option<&'static str> {
         match self.default {
             Default::Unset { example } => Some(example),
@@ -109,7 +111,7 @@ impl Key {
         format!("{allowed}, as a number or with a unit (ms, s, m, h or d), such as \"2s\"")
     }
 
-    /// The unit of a duration, with which the key's name ends.
+    /// Returns the unit of this key's value if it is a duration. The unit is taken from the suffix of the key's name.
     pub(super) fn time_unit(&self) -> Option<Duration> {
         match self.name.rsplit('_').next()? {
             "ms" => Some(Duration::from_millis(1)),
@@ -118,10 +120,10 @@ impl Key {
         }
     }
 
-    /// Converts a text such as `1h30m` to the key's unit, unless that would round it.
+    /// Converts a duration such as `1h30m` to a number in the key's unit. Returns `None` if the result would have to be rounded.
     pub(super) fn parse_duration(&self, text: &str) -> Option<u64> {
         let unit = self.time_unit()?.as_nanos();
-        // A bare number would count as seconds, whatever the key's unit.
+        // Require a unit in the text, because `duration::parse` reads a bare number as seconds, whatever the key's unit is.
         let nanos = duration::parse(text).filter(|_| text.ends_with(char::is_alphabetic))?.as_nanos();
         u64::try_from(nanos / unit).ok().filter(|_| nanos.is_multiple_of(unit))
     }
@@ -142,7 +144,8 @@ impl Key {
         text.replace("{min}", &self.show(*range.start())).replace("{max}", &self.show(*range.end()))
     }
 
-    /// Repeats a number in a larger unit if one divides it, as in `1024 (1 KiB)`. The key's name ends with its unit.
+    /// Formats a value of this key, followed by the same amount in a larger unit if that is a whole number, as in `1024 (1
+    /// KiB)`. The value's unit is taken from the suffix of the key's name.
     fn show(&self, number: u64) -> String {
         let units: &[(u64, &str)] = match self.name.rsplit('_').next() {
             Some("bytes") => &[(TIB, "TiB"), (GIB, "GiB"), (MIB, "MiB"), (KIB, "KiB")],

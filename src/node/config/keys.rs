@@ -1,6 +1,7 @@
 //! The table of all settings.
 //!
-//! Flags, variables, range checks, reloading and the reference derive from it. `CONTRIBUTING.md` says how to add one.
+//! The flags, the environment variables, the range checks, the handling of reloads and the reference documentation are all
+//! derived from this table. `CONTRIBUTING.md` says how to add a setting.
 
 use aspen_model::limits::{
     REQUEST_CEILING_BYTES, REQUEST_MAX_BYTES, TXN_OPS_CEILING_COUNT, TXN_OPS_MAX_COUNT,
@@ -14,16 +15,18 @@ use aspen_store::CHECKPOINT_INTERVAL_MS;
 use super::key::{DAY_S, Default, GIB, KIB, Key, Kind, MIB, TIB};
 use crate::logging;
 
-/// Pause between two scrubs by default. Corruption is rare, and a restart checks everything as well.
+/// The default pause between two scrubs, which check the data on disk for corruption. It can be long, because corruption is
+/// rare, and a restart checks everything as well.
 const SCRUB_INTERVAL_S: u64 = 6 * 60 * 60;
 
-/// Longest election timeout. A cluster whose leader has failed has no leader for as long.
+/// The highest election timeout that can be configured. After its leader fails, a cluster has no leader for this long.
 const ELECTION_MAX_TIMEOUT_MS: u64 = 60_000;
 
 /// Every setting, tables last, in the order in which they are printed.
 #[rustfmt::skip]
 pub const KEYS: &[Key] = &[
-    // The cluster assigns IDs above the highest that it has seen, and must never run out of them.
+    // The maximum is far below `u64::MAX`, because the cluster assigns each new ID above the highest that it has seen, and must
+    // never run out of IDs.
     Key::new("node_id", Kind::Number(1..=u32::MAX as u64), Default::Unset { example: "1" })
         .allows("a whole number from {min} to {max}")
         .description("The ID of this node in its cluster. An ID that the cluster assigns, when the node joins \
@@ -267,7 +270,8 @@ pub const KEYS: &[Key] = &[
         .flag("--healing on|off", "Whether a wiped, corrupt or rolled-back node returns by itself [default: \
             {default}]")
         .reloadable(),
-    // With more, the longest pause would outlast the hour in which healings count.
+    // The pause doubles with each repeated healing, and only healings within the last hour are counted. With a higher maximum,
+    // the longest pause would exceed that hour.
     Key::new("healing_backoff_s", Kind::Number(0..=200), Default::Number(30))
         .allows("{min} to {max} seconds")
         .description("The pause before a machine replaces itself for the fourth time within an hour. It \
@@ -288,7 +292,7 @@ pub const KEYS: &[Key] = &[
             value among the members counts. It never lowers the version.")
         .flag("--cluster-version-max N", "Keep the cluster version from rising above N")
         .reloadable(),
-    // Only the order of priorities matters, so this leaves ample gaps.
+    // Only the order of the priorities matters, so a maximum of 1,000 leaves ample gaps between them.
     Key::new("leader_priority", Kind::Number(0..=1_000),
             Default::Number(aspen_model::LEADER_PRIORITY_DEFAULT as u64))
         .allows("a whole number from {min} to {max}")
@@ -331,18 +335,18 @@ pub const KEYS: &[Key] = &[
             of up to 300 ms. Use `wan` for slower links, or for links that pause for seconds.")
         .flag("--network-profile lan|wan", "Default Raft timings: lan for round trips of up to 300 ms, wan \
             for slower links [default: {default}]"),
-    // The maximum exceeds the cores of large machines.
+    // The maximum is higher than the number of cores of large machines.
     Key::new("threads", Kind::Number(1..=1_024), Default::Unset { example: "4" })
         .allows("a whole number from {min} to {max}")
         .description("The number of threads that serve clients and peers. Disk I/O runs on further threads. \
             If it is not set, the node uses one thread with up to two cores, or else one for each core.")
         .flag("--threads N", "Number of threads that serve clients and peers [default: 1 with up to two \
             cores, or else one for each core]"),
-    // A shorter interval would keep an idle cluster busy.
+    // An interval below the minimum would keep an idle cluster busy.
     Key::new("raft.heartbeat_interval_ms", Kind::Number(10..=ELECTION_MAX_TIMEOUT_MS), Default::Profile)
         .allows("{min} or more milliseconds")
         .description("The time between two heartbeats of the leader."),
-    // The other two timings limit it.
+    // The range is unrestricted here, because the value is checked against the heartbeat interval and `election_timeout_max_ms`.
     Key::new("raft.election_timeout_min_ms", Kind::Number(0..=u64::MAX), Default::Profile)
         .allows("milliseconds, at least twice the heartbeat interval")
         .description("The shortest election timeout. An election that fails is repeated after a random time \
@@ -351,7 +355,7 @@ pub const KEYS: &[Key] = &[
         .allows("milliseconds, more than election_timeout_min_ms and at most {max}")
         .description("The longest election timeout. A follower starts an election if it has not heard from \
             the leader for this time, or for up to twice as long if the leader's heartbeats were irregular."),
-    // A later return to the old version is a restore.
+    // The maximum is a month. To return to the old version after a longer time, restore a backup.
     Key::new("raft.version_raised_after_ms", Kind::Number(0..=31 * DAY_S * 1_000),
             Default::Unset { example: "600000" })
         .allows("{min} to {max} milliseconds")
@@ -365,36 +369,39 @@ pub const KEYS: &[Key] = &[
             state waits longer: the number is multiplied by the state's size in units of 32 MiB, by ten at \
             most. With fewer than three voters, the node takes a snapshot first, and a large state also \
             waits until the log has outgrown the last one."),
-    // Each snapshot copies all data, and the log holds all bytes between two of them.
+    // The minimum keeps snapshots rare, because each one copies all data. The maximum limits the log, which holds all bytes
+    // written between two snapshots.
     Key::new("raft.snapshot_every_bytes", Kind::Number(MIB..=16 * GIB), Default::Number(SNAPSHOT_EVERY_BYTES))
         .allows("{min} to {max} bytes")
         .description("The size of applied writes after which the node purges old log entries, however few \
             they are. With fewer than three voters, a large state waits longer."),
-    // The root pages of all tables must fit a few times. More than the maximum is a mistaken unit.
+    // The minimum holds the root pages of all tables several times over. A value above the maximum was probably given in the
+    // wrong unit.
     Key::new("storage_options.cache_bytes", Kind::Number(MIB..=TIB), Default::Unset { example: "134217728" })
         .allows("{min} to {max} bytes")
         .description("The size of the page cache for `state.redb`. If it is not set, it follows the memory \
             limit, up to 256 MiB."),
-    // Each checkpoint is an fsync, and a start replays all changes since the last one.
+    // The minimum exists because each checkpoint costs an fsync. The maximum exists because a starting node replays all changes
+    // since the last checkpoint.
     Key::new("storage_options.checkpoint_interval_ms", Kind::Number(100..=600_000),
             Default::Number(CHECKPOINT_INTERVAL_MS))
         .allows("{min} to {max} milliseconds")
         .description("The longest time between two durable checkpoints of the state. After a crash, the \
             node replays newer writes from its log, so this setting does not affect durability."),
-    // One write could use up a smaller reserve. More than the maximum is a mistaken unit.
+    // A single write could use up a reserve below the minimum. A value above the maximum was probably given in the wrong unit.
     Key::new("storage_options.disk_reserve_bytes", Kind::Number(8 * MIB..=TIB),
             Default::Unset { example: "1073741824" })
         .allows("{min} to {max} bytes")
         .description("The disk space that is reserved for deletes and compaction. If less is free, writes \
             that add data are refused. If it is not set, the reserve is an eighth of the disk, from 16 MiB \
             to 1 GiB."),
-    // A longer pause would find corruption too late to repair it.
+    // With a pause above the maximum, corruption would be found too late to repair it.
     Key::new("storage_options.scrub_interval_s", Kind::Number(1..=31 * DAY_S),
             Default::Number(SCRUB_INTERVAL_S))
         .allows("{min} to {max} seconds")
         .description("The pause between two scrubs. A scrub reads all data on disk slowly in the background \
             and checks it for corruption."),
-    // History takes disk space on every node.
+    // There is a maximum because history takes disk space on every node.
     Key::new("kv.history_revisions", Kind::Number(1..=1_000_000_000), Default::Unset { example: "100000" })
         .allows("{min} to {max} revisions")
         .description("The number of revisions that automatic compaction keeps, whatever their age and size. \
@@ -404,7 +411,7 @@ pub const KEYS: &[Key] = &[
         .allows("{min} to {max} seconds")
         .description("The time for which automatic compaction keeps all history, unless a disk is short of \
             space or `kv.history_revisions` is set."),
-    // An upload may wait for a planned switch.
+    // The maximum is generous, because uploaded data may have to wait for a planned switchover.
     Key::new("kv.restore_idle_timeout_s", Kind::Number(1..=30 * DAY_S),
             Default::Number(RESTORE_IDLE_TIMEOUT_S))
         .allows("{min} to {max} seconds")
@@ -417,7 +424,7 @@ pub const KEYS: &[Key] = &[
             branches. The member that accepts a request enforces it, so use the same value on all members.")
         .flag("--max-txn-ops N", "Maximum number of operations in a transaction; sets kv.max_txn_ops \
             [default: {default}]"),
-    // Less than the minimum is a mistaken unit.
+    // A value below the minimum was probably given in the wrong unit.
     Key::new("kv.max_request_bytes", Kind::Number(KIB..=REQUEST_CEILING_BYTES as u64),
             Default::Number(REQUEST_MAX_BYTES as u64))
         .allows("{min} to {max} bytes")

@@ -1,4 +1,5 @@
-//! The layers of settings, each read into the same shape and checked for unknown keys on its own.
+//! Reads each source of settings (defaults, environment, file and flags) into a layer. All layers have the same type, and each
+//! is checked separately for unknown keys.
 
 use std::ffi::{OsStr, OsString};
 use std::io;
@@ -28,7 +29,7 @@ const ENVIRONMENT: &str = "environment";
 const FILE: &str = "file";
 const FLAGS: &str = "flags";
 
-/// Settings of one origin.
+/// The settings that come from one source, such as the environment or the configuration file.
 pub(super) struct Layer {
     name: &'static str,
     path: Option<PathBuf>,
@@ -40,7 +41,7 @@ impl Layer {
         Self { name, path: None, values: Dict::new() }
     }
 
-    /// Sets `table.key`, or a key outside of tables.
+    /// Sets a value in this layer. `name` is a top-level key, or has the form `table.key`.
     fn set(&mut self, name: &str, value: impl Into<Value>) {
         let nested = figment::util::nest(name, value.into());
         let (key, value) =
@@ -53,7 +54,7 @@ impl Layer {
         }
     }
 
-    /// Where a value with the metadata of a layer was set.
+    /// Returns where the value of `key` was set, given the figment metadata of the layer that supplied the value.
     pub fn origin(metadata: &Metadata, key: &Key) -> Origin {
         match (metadata.name.as_ref(), &metadata.source) {
             (PROFILE_LAN, _) => Origin::Profile(NetworkProfile::Lan),
@@ -95,7 +96,7 @@ pub(super) fn defaults() -> Layer {
     layer
 }
 
-/// The timings that fit the network.
+/// Returns the layer with the default Raft timings for this network profile.
 pub(super) fn profile(profile: NetworkProfile) -> Layer {
     let (name, heartbeat_ms, election_ms) = match profile {
         NetworkProfile::Lan => (PROFILE_LAN, HEARTBEAT_LAN_INTERVAL_MS, ELECTION_LAN_TIMEOUT_MS),
@@ -111,7 +112,8 @@ pub(super) fn profile(profile: NetworkProfile) -> Layer {
 /// The settings and paths that come from environment variables.
 pub(super) struct Environment {
     pub settings: Layer,
-    /// Names that begin with `ASPEN_` and mean nothing to Aspen, each with the setting that was likely meant.
+    /// The variables that begin with `ASPEN_` but that Aspen does not know. Each comes with the known variable that was probably
+    /// meant, if there is a similar one.
     pub unknown: Vec<(String, Option<String>)>,
     pub config_file: Option<PathBuf>,
     pub credentials_dir: Option<PathBuf>,
@@ -151,7 +153,7 @@ fn is_other(name: &OsStr) -> bool {
 
 /// The known variable that an unknown one was likely meant to be.
 fn nearest_variable(variable: &str) -> Option<String> {
-    // The common prefix must not count towards the similarity.
+    // Compare the names without `ASPEN_`, because the shared prefix would make all of them look similar.
     let own = |name: &str| name.trim_start_matches(PREFIX).to_owned();
     let others = schema::OTHER_VARIABLES.iter().map(|&name| own(name));
     let known: Vec<String> = KEYS.iter().map(|key| own(&key.variable())).chain(others).collect();
@@ -199,7 +201,8 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<Layer, ConfigError> {
     Ok(layer)
 }
 
-/// The parser's error. If the refused line has a character that only looks like ASCII, the error names it too.
+/// Converts the TOML parser's error to a `ConfigError`. If the line with the error has a non-ASCII character that looks like an
+/// ASCII one, the result names that character.
 fn syntax_error(path: &Path, text: &str, source: toml::de::Error) -> ConfigError {
     let path = path.to_owned();
     if advice::is_configuration(text) {
@@ -214,7 +217,7 @@ fn syntax_error(path: &Path, text: &str, source: toml::de::Error) -> ConfigError
         return ConfigError::PasswordLine { path, line, reason: source.message().to_owned() };
     }
     let lookalike = number.and_then(|line| {
-        // A comment may have any character.
+        // Search only the text before `#`, because any character is allowed in a TOML comment.
         let content = text.split('\n').nth(line - 1)?.split('#').next()?;
         Some((line, text::lookalike(content)?))
     });
@@ -244,10 +247,10 @@ fn refuse_unknown(path: &Path, values: &Dict) -> Result<(), ConfigError> {
                     }
                 }
             }
-            // A top-level name with a dot was written in quotes. It is not a key of a table, so it is refused
-            // below.
+            // Accept a known top-level key. A name with a dot was quoted in the file, like `"kv.max_txn_ops"`. TOML does not
+            // treat that as a key of a table, so the last arm refuses it.
             _ if schema::find(name).is_some() && !name.contains('.') => {}
-            // This should be a table, but is not. It is refused later, when its value is read.
+            // This name belongs to a table, but its value is not a table. That is refused later, when the value is read.
             _ if schema::is_table(name) => {}
             _ => {
                 return Err(
@@ -272,7 +275,8 @@ pub(super) fn misplaced(path: &Path, table: &str, name: &str) -> Option<ConfigEr
 }
 
 fn outside_its_table(path: &Path, name: &str) -> Option<ConfigError> {
-    // Hiqlite's keys are common words, such as `tls` and `nodes`, by which something else is usually meant.
+    // Do not suggest the table `hiqlite` for a bare name. Its keys are common words, such as `tls` and `nodes`, by which the
+    // operator usually means something else.
     let is_meant = |&(table, key): &(&str, &str)| {
         (key == name && table != "hiqlite") || name == format!("{table}.{key}")
     };

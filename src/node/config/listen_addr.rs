@@ -1,5 +1,5 @@
-//! Addresses to listen on. As in etcd, `localhost` is the only host name: another one could resolve to a different
-//! interface at each start.
+//! Addresses to listen on. As in etcd, `localhost` is the only host name allowed, because any other name could resolve to a
+//! different interface at each start.
 
 use std::net::{AddrParseError, Ipv4Addr, SocketAddr};
 
@@ -10,13 +10,13 @@ pub(super) fn required<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Soc
     parse(&String::deserialize(deserializer)?).map_err(D::Error::custom)
 }
 
-/// Whether a listener on `addr` also takes the connections to `other`.
+/// Whether a listener that is bound to `addr` also accepts the connections to `other`, as a wildcard address on the same port does.
 pub(super) fn covers(addr: SocketAddr, other: SocketAddr) -> bool {
     let is_wider = addr.ip().is_unspecified() && (addr.is_ipv6() || other.is_ipv4());
     addr == other || (is_wider && addr.port() == other.port())
 }
 
-/// Whether only this machine reaches it. An IPv4 loopback address may be written in its IPv6 form.
+/// Whether `addr` can be reached only from this machine. That includes an IPv4 loopback address written in its IPv6 form.
 pub(super) fn is_loopback(addr: SocketAddr) -> bool {
     addr.ip().to_canonical().is_loopback()
 }

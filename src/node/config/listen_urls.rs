@@ -4,11 +4,11 @@ use std::net::SocketAddr;
 
 use crate::config::listen_addr::{self, covers, is_loopback};
 
-/// One list, without the addresses that a wildcard in it covers.
+/// A parsed list of URLs to listen on. An address is left out if a wildcard address in the same list already covers it.
 #[derive(Clone, Debug, Default)]
 pub struct ListenUrls {
-    /// The TCP addresses. The first is advertised, so those with TLS sort first, and then those that other
-    /// machines reach.
+    /// The TCP addresses. The node advertises the first one, so they are sorted by preference: addresses with TLS come first,
+    /// and then addresses that other machines can reach.
     pub(crate) tcp: Vec<TcpUrl>,
     pub(crate) socket: Option<String>,
 }
@@ -40,8 +40,8 @@ impl ListenUrls {
         Ok(urls)
     }
 
-    /// Parses the address of the metrics port. Several addresses are refused instead of widened to a
-    /// wildcard.
+    /// Parses `--listen-metrics-urls` into the single address of the metrics port. A list of several addresses is refused,
+    /// instead of being replaced by a wildcard address.
     pub(crate) fn parse_metrics(list: &str) -> Result<SocketAddr, &'static str> {
         let Self { tcp, socket } = Self::parse(list)?;
         match (&tcp[..], socket) {
@@ -64,7 +64,7 @@ impl ListenUrls {
         }
     }
 
-    /// The value of `extra_http_addrs`.
+    /// Returns the addresses after the first, formatted as a value for the setting `extra_http_addrs`.
     pub(crate) fn extra(&self) -> String {
         let entry = |url: &TcpUrl| format!("{}{}", if url.has_tls { "" } else { "http://" }, url.addr);
         self.tcp.iter().skip(1).map(entry).collect::<Vec<_>>().join(",")

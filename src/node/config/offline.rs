@@ -1,6 +1,6 @@
-//! The data directory that the settings give to the commands for a stopped node.
+//! Finds the data directory in the settings, for the commands that work on a stopped node, such as `aspen-node verify`.
 //!
-//! The other settings are not validated: they may need credentials that only the node's service has.
+//! The other settings are not validated, because they may need credentials that only the node's systemd service has.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,8 @@
-//! An entry of `peers`: another node's ticket, or a table with the fields of a ticket.
+//! An entry of `peers`. It is either another node's ticket, a string that encodes its ID, key and addresses, or a table with the
+//! same fields.
 //!
-//! The table is for operators who know a node's key and addresses before it has ever run, and describe all
-//! nodes in one place. Only a configuration file can have a table.
+//! The table is for operators who know a node's key and addresses before it has ever run, and who describe all nodes in one
+//! place. Only a configuration file can have a table.
 
 use std::net::SocketAddr;
 
@@ -18,7 +19,7 @@ use super::text_or::TextOr;
 pub enum PeerSetting {
     /// The node's ticket. `Sources::validate_peer` has checked it.
     Ticket(String),
-    /// The fields of a ticket, the node's host names, and its machine's name.
+    /// A peer given as a table: its ID, key and addresses, its host names, and the name of its machine, if that is given.
     Node(Peer, Vec<HostName>, Option<String>),
 }
 

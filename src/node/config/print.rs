@@ -11,8 +11,8 @@ use super::key::{Key, Kind};
 use super::keys::KEYS;
 
 impl Loaded {
-    /// Every setting with the layer that set it. The outcome is a configuration file with the same
-    /// meaning, except that URLs have `***` for their passwords.
+    /// Renders every setting as TOML, each with the layer that set it. The result is a configuration file with the same meaning,
+    /// except that passwords in URLs are replaced by `***`.
     pub fn render(&self) -> String {
         let mut text = String::from("# The effective settings, each with its source.\n");
         let mut open_table = "";
@@ -60,7 +60,8 @@ fn shown(key: &Key, value: &Value) -> Value {
         {
             printable::address_without_password(text).into()
         }
-        // With another backend, nothing checks these addresses. A variable is split even at a comma in a password.
+        // These addresses are not validated if another backend is in use, so they may contain passwords. Join the items before
+        // hiding the passwords, because an environment variable is split at every comma, even inside a password.
         Value::Array(_, items) if key.name == "hiqlite.nodes" => {
             let list = items.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(",");
             let hidden = printable::address_without_password(&list);
@@ -74,12 +75,13 @@ fn shown(key: &Key, value: &Value) -> Value {
     }
 }
 
-/// The reason why a value is refused, without the passwords in that value.
+/// Removes the passwords that occur in `value` from `text`, which is the message that says why the value is refused.
 pub(super) fn reason(text: String, value: &Value) -> String {
     match value {
         Value::String(_, given) => printable::without_passwords_of(&text, given),
         Value::Array(_, items) => {
-            // Flags and variables are split at every comma, even in a password.
+            // Join the items first, to find a password that contains a comma: flags and environment variables are split at every
+            // comma.
             let list = items.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(",");
             items.iter().fold(printable::without_passwords_of(&text, &list), reason)
         }
@@ -90,7 +92,7 @@ pub(super) fn reason(text: String, value: &Value) -> String {
 
 /// A value as TOML writes it.
 pub(super) fn toml(value: &Value) -> String {
-    // TOML has no numbers from 2^63 on.
+    // The conversion can fail, because TOML cannot represent integers of 2^63 or more.
     toml::Value::try_from(value)
         .map_or_else(|_| serde_json::to_string(value).unwrap_or_default(), |value| value.to_string())
 }
@@ -105,7 +107,8 @@ pub(super) fn short(value: &Value) -> String {
     }
 }
 
-/// The value of a key in an error. Tables are left out, because a password may have been written into one.
+/// Formats a refused value for an error message. The content of tables, such as `users`, is left out, because the operator may
+/// have written a password into one.
 pub(super) fn refused(key: &Key, value: &Value) -> String {
     if key.kind == Kind::Tables { "{ … }".to_owned() } else { short(value) }
 }

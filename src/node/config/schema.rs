@@ -26,7 +26,7 @@ pub(super) fn find(name: &str) -> Option<&'static Key> {
     KEYS.iter().find(|key| key.name == name)
 }
 
-/// The key that a path leads into, such as `peers` for `peers.0`.
+/// Returns the setting that contains the value at this dotted path, such as `peers` for `peers.0`.
 pub(super) fn find_parent(path: &str) -> Option<&'static Key> {
     path.rsplit_once('.').and_then(|(parent, _)| find(parent).or_else(|| find_parent(parent)))
 }
@@ -38,8 +38,8 @@ pub(super) fn is_table(name: &str) -> bool {
 
 /// The candidate that an unknown name was likely meant to be.
 pub(super) fn nearest(name: &str, candidates: &[String]) -> Option<String> {
-    /// The least similarity for a suggestion. Above it, names share most of their letters in order. Below it,
-    /// suggestions mislead.
+    /// The similarity that a name needs in order to be suggested. Above this score, two names share most of their letters in the
+    /// same order. Below it, suggestions mislead.
     const ALIKE: f64 = 0.8;
     let alike = |candidate: &&String| strsim::jaro(name, candidate);
     candidates

@@ -1,14 +1,14 @@
-//! The flags that the table of settings declares, as clap's arguments.
+//! Builds clap's arguments for the flags that the table of settings declares.
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 
 use super::key::{Flag, Key, Kind};
 use super::keys::KEYS;
 
-/// The values of those flags, and of `--join`.
+/// The values given on the command line for the flags of settings, and for `--join`.
 #[derive(Clone, Debug, Default)]
 pub struct SettingFlags {
-    /// Each key with the values of its flags. Only a list can have more than one.
+    /// Each setting with the values that were given for its flags. Only a setting that is a list can have more than one value.
     pub(super) values: Vec<(&'static Key, Vec<String>)>,
     /// The value of `--join`. A join ticket is a secret, so it is not a setting.
     pub(super) join: Option<String>,
@@ -16,7 +16,7 @@ pub struct SettingFlags {
 
 impl Args for SettingFlags {
     fn augment_args(mut command: Command) -> Command {
-        // The help lists logging last.
+        // Separate the logging flags, so that `--help` lists them last.
         let (logging, others): (Vec<_>, Vec<_>) = KEYS.iter().partition(|key| key.name.starts_with("log_"));
         for key in others.into_iter().chain(logging) {
             if key.name == "join_ticket_file" {

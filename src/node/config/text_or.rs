@@ -1,4 +1,5 @@
-//! A setting that is a text or a table. Unlike an untagged enum, it keeps the error of a bad table.
+//! Deserializes a setting that is either a string or a table. Unlike serde's untagged enums, it reports the specific error if
+//! the table is invalid.
 
 use std::fmt;
 use std::marker::PhantomData;

@@ -46,8 +46,8 @@ impl RoleSetting {
 }
 
 impl Config {
-    /// Reads the password files. A user whose password is missing is skipped, because the cluster may need this node's vote.
-    /// It blocks.
+    /// Returns the declared users and roles, with the passwords read from their files. A user whose password is missing is
+    /// skipped and does not stop the node from starting, because the cluster may need this node's vote. This function blocks.
     pub(crate) fn read_users(&self) -> Result<Declared, ConfigError> {
         let mut declared = Declared { enables_auth: self.auth_enabled, ..Declared::default() };
         for (name, RoleSetting { read, write, read_write }) in &self.roles {
@@ -76,7 +76,8 @@ impl Config {
         Some(path.to_str().and_then(|name| self.credential(name)).unwrap_or_else(|| path.clone()))
     }
 
-    /// Returns `None` for a missing file, and for an empty one, which a unit may get in place of a missing credential.
+    /// Reads a user's password. Returns `None` if the file is missing or empty. A systemd unit may get an empty file in place of
+    /// a missing credential.
     fn read_password(&self, user: &str, path: &Path) -> Result<Option<Password>, ConfigError> {
         let user = user.to_owned();
         match secret_file::read(path, self.credentials_dir.as_deref()) {
@@ -125,7 +126,8 @@ pub(super) fn check(loaded: &Loaded) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// Says what is wrong at a path within `users` or `roles`, without the value.
+/// Returns an error message for an invalid entry at the dotted `path` within `users` or `roles`. It leaves out the value, which
+/// may be a password.
 pub(super) fn reason(path: &str, kind: &figment::error::Kind) -> String {
     match kind {
         figment::error::Kind::UnknownField(..) => format!("{path} is not a setting"),

@@ -1,4 +1,5 @@
-//! Checks what types cannot: relations between settings, the files that they name, and their ranges.
+//! Validates what the types of the settings cannot express: the relations between settings, the files that they name, and the
+//! ranges of numbers.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -17,7 +18,7 @@ use super::{
 };
 use crate::logging;
 
-/// Most URLs that a node advertises. Every report of the node carries them.
+/// The most client URLs that a node may advertise. They are limited because every status report of the node includes them.
 pub(super) const CLIENT_URLS_MAX_COUNT: usize = 16;
 
 /// Refuses settings that a node could not run with.
@@ -42,7 +43,8 @@ pub(super) fn check(
     check_secret_key(loaded)
 }
 
-/// Refuses to start a cluster of one in an environment that was written for a larger cluster of etcd.
+/// Refuses to start a new cluster of one if `ETCD_INITIAL_CLUSTER` lists several members, because the operator then expects a
+/// larger cluster.
 fn check_etcd_cluster(loaded: &Loaded) -> Result<(), ConfigError> {
     let config = &loaded.config;
     let count = loaded.etcd_variables.member_count;
@@ -111,7 +113,7 @@ fn check_relay(loaded: &Loaded) -> Result<(), ConfigError> {
 fn check_text(loaded: &Loaded, validate_peer: fn(&str) -> Result<(), String>) -> Result<(), ConfigError> {
     let config = &loaded.config;
     for (key, path) in config.clone().paths_mut() {
-        // These files are checked only if they are in use.
+        // Skip the paths of the cluster secret and of Hiqlite's secrets. They are checked elsewhere, and only if they are in use.
         let is_checked_later = key == "cluster_secret_file" || key.starts_with("hiqlite.");
         if !is_checked_later && path.as_os_str().is_empty() {
             return Err(loaded.refused(key, "the path is empty"));
@@ -132,7 +134,8 @@ fn check_text(loaded: &Loaded, validate_peer: fn(&str) -> Result<(), String>) ->
     check_clients(config).map_err(|reason| loaded.refused("client_keys", reason))
 }
 
-/// Checks a machine's name. It appears in tables and logs, and in commands, which read a number as a node ID.
+/// Checks that a machine's name is valid. The name is shown in tables and logs. Commands accept it too, but they would read a
+/// numeric name as a node ID.
 fn check_name(name: Option<&str>) -> Result<(), String> {
     /// The longest name in DNS.
     const NAME_MAX_BYTES: usize = 253;

@@ -1,4 +1,5 @@
-//! Settings that are valid, but are unlikely to do what was meant. Releases have accepted them, so they are never refused.
+//! Warnings about settings that are valid, but are unlikely to do what the operator meant. Earlier releases accepted these
+//! settings, so they are never refused.
 
 use aspen_service::maintenance::compactor::HISTORY_MIN_AGE_S;
 

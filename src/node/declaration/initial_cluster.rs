@@ -15,7 +15,8 @@ pub(crate) struct InitialCluster {
 }
 
 impl InitialCluster {
-    /// Reads the secret, if the settings list names. It blocks.
+    /// Reads the cluster secret, and returns it with the host names. Returns `None` if `initial_cluster` is empty. This function
+    /// blocks.
     pub(crate) fn of(config: &Config) -> Result<Option<Self>, ConfigError> {
         let Some(secret) = config.read_cluster_secret()? else { return Ok(None) };
         Ok(Some(Self {

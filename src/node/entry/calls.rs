@@ -1,4 +1,4 @@
-//! The calls to other nodes that are the same before and after the start.
+//! The calls that the entry driver makes to other nodes in the same way whether or not this node's Raft has started.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,8 +25,9 @@ use super::{Driver, Node, blocking, lock, poll};
 use crate::declaration::InitialCluster;
 use crate::error::NodeError;
 
-/// Idle time that a running node's probe takes if it finds no leader. It is shorter than the pause between two applications,
-/// so it delays only a busy node.
+/// The least time that a running node's probe of the other nodes takes if it finds no leader. The pause is measured with
+/// `idle_pause`, so it grows while the node is busy. It is shorter than the pause between two applications for a new ID, so it
+/// delays only a busy node.
 const FUTILE_PROBE_PAUSE: Duration = Duration::from_millis(400);
 
 impl Driver<'_> {
@@ -144,7 +145,7 @@ impl Driver<'_> {
         Ok(Event::Probed(found, blocking(move || markers::read(&RealDisk, &dir)).await))
     }
 
-    /// The nodes at the host names in `peers`, and at those in `initial_cluster`.
+    /// Returns the nodes that are found under the host names in the settings `peers` and `initial_cluster`.
     async fn nodes_at_host_names(&self) -> Result<Vec<NodeInfo>, NodeError> {
         let settings = self.settings.borrow().clone();
         let mut hosts = Vec::new();

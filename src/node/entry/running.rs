@@ -1,4 +1,5 @@
-//! What the driver works on once Raft runs.
+//! The part of the entry driver for a node whose Raft is running. The driver carries out the actions that keep this machine in
+//! its cluster.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -52,7 +53,7 @@ pub(crate) async fn keep_member(
         Err(NodeError::Restart(reason)) => restart.ask(reason),
         ended => drop(ended?),
     }
-    // The supervisor would count a task that ends before the node stops as failed.
+    // Never return, because the supervisor treats a task as failed if it ends before the node stops.
     pending().await
 }
 
@@ -126,8 +127,8 @@ impl Running {
         Ok(())
     }
 
-    /// Returns the nodes that this one asks to add it. The ticket's members come first, beginning with the
-    /// one that answered last.
+    /// Returns the nodes that this node can ask to add it to the cluster. The members named in the join ticket come first,
+    /// beginning with the one that answered most recently.
     pub(super) fn known_members(&self, of_ticket: &[Peer]) -> Vec<Peer> {
         let mut members = self.dialer.book().all();
         let known: Vec<PublicKey> = members.iter().map(|peer| peer.info.public_key).collect();
@@ -202,13 +203,15 @@ impl Running {
         Ok(Answer::Admitted(secret))
     }
 
-    /// Passes the recorded names on to the leader and the transport.
+    /// Publishes which member's key was recorded for each host name in `initial_cluster`: to the leader in this node's reports,
+    /// and to the transport's address book.
     fn publish_names(&self, settings: &MemberSettings) {
         settings.declare(&self.tickets.metadata, self.replica());
         self.resolve_names(settings);
     }
 
-    /// Has the transport follow each name to its member's new addresses.
+    /// Tells the address book which host name in `initial_cluster` belongs to which member, so that the transport can resolve
+    /// the name to find the member's new addresses.
     fn resolve_names(&self, settings: &MemberSettings) {
         let keys = self.tickets.metadata.roster().keys;
         for name in settings.names.iter().flat_map(|listed| &listed.names) {

@@ -1,6 +1,7 @@
-//! What the driver works on before Raft runs: a data directory that is locked and not open, and one endpoint without an ID.
+//! The part of the entry driver that runs before Raft starts. It has a data directory that is locked but not yet opened, and a
+//! temporary network endpoint without a node ID.
 //!
-//! The endpoint is bound when it is first needed, so a member starts without it.
+//! The endpoint is bound only when it is first needed, so a node that is already a member starts without binding it.
 
 use std::collections::BTreeSet;
 use std::future::ready;
@@ -53,7 +54,7 @@ pub(crate) struct Starting {
     /// The error that has ended the last start.
     failure: Option<String>,
     plan: Mutex<Option<Plan>>,
-    /// The last committed entry that the examination has found.
+    /// The last committed entry that was found when the data directory was examined after a failure.
     pub(super) committed: Mutex<Option<Position>>,
     /// The corruption that was repaired.
     repaired: OnceLock<String>,
@@ -63,14 +64,14 @@ pub(crate) struct Starting {
     port: OnceCell<(Arc<NodeEndpoint>, AbortOnDropHandle<()>)>,
     relay: OnceLock<AbortOnDropHandle<()>>,
     servers: NameServers,
-    /// The names under which other nodes have reached this one since the last poll.
+    /// The host names under which other nodes have dialed this node since it last polled the hosts in `initial_cluster`.
     dialed: Arc<Mutex<BTreeSet<String>>>,
     status: BootstrapStatus,
     waiting: OnceLock<AbortOnDropHandle<()>>,
 }
 
 impl Starting {
-    /// `ticket` is the join ticket from the settings.
+    /// Prepares a node whose Raft has not started yet. `ticket` is the join ticket from the settings.
     pub fn new(
         settings: &MemberSettings,
         identity: &Identity,
@@ -103,10 +104,11 @@ impl Starting {
         })
     }
 
-    /// Heals after the `failure` of the last start, or after a change of the key. Returns what it has repaired.
+    /// Tries to make the node usable again after its last start ended with `failure`, or after its key has changed. It repairs
+    /// the data, or asks the cluster for a new ID. Returns a description of the corruption that it repaired, if any.
     ///
     /// # Errors
-    /// That failure if it cannot be healed, and [`NodeError::Restart`] once the machine has a new ID.
+    /// `failure` itself if it cannot be healed, and [`NodeError::Restart`] once the machine has a new ID.
     pub async fn heal(mut self: Box<Self>, failure: Option<String>) -> Result<Option<String>, NodeError> {
         self.failure.clone_from(&failure);
         let directory = Metadata::read_only(self.dir()).ok().flatten().as_ref().map(facts::directory);
@@ -122,7 +124,8 @@ impl Starting {
         }
     }
 
-    /// Gets the data directory an ID if its cluster must assign one. Returns the ticket with which the node asks to be added.
+    /// Obtains a node ID from the cluster, if the data directory needs the cluster to assign one. Returns the join ticket, if
+    /// any, with which the node later asks to be added as a member.
     pub async fn settle(mut self: Box<Self>) -> Result<Option<JoinTicket>, NodeError> {
         let (directory, stored) = match self.has_metadata.then(|| self.open()).transpose()? {
             Some(metadata) => (Some(facts::directory(&metadata)), stored_ticket(&metadata)?),
@@ -204,7 +207,7 @@ impl Starting {
         Ok(found)
     }
 
-    /// Rebuilds the state, and returns whether it has.
+    /// Rebuilds the corrupt state from the log, and returns whether that succeeded.
     pub(super) async fn repair(&self) -> bool {
         let plan = lock(&self.plan).take().expect("a repair follows an examination");
         let corruption = plan.report.damage.first().map(ToString::to_string).unwrap_or_default();
@@ -222,7 +225,7 @@ impl Starting {
     pub(super) fn show(&self, state: State, message: &str) {
         self.status.set_message(&state.label(message));
         match state {
-            // This has a timeout, so systemd's start waits for the outcome.
+            // Presenting a join ticket has a timeout, so only show the status, and let systemd's start job wait for the outcome.
             State::Redeeming => systemd::show(&self.status.message()),
             _ => {
                 self.waiting.get_or_init(|| spawn(systemd::keep_waiting(self.status.clone())));
@@ -241,7 +244,8 @@ impl Starting {
         Ok((endpoint.clone(), spawn(unnamed::serve(endpoint, self.servers.subscribe()))))
     }
 
-    /// Has the endpoint use the relays of these nodes, and admit them to its own.
+    /// Adds these nodes to the temporary endpoint's address book. The endpoint then uses their relays, and lets them use this
+    /// node's relay.
     pub(super) fn declare<'n>(&self, nodes: impl IntoIterator<Item = &'n NodeInfo>) {
         for info in nodes {
             let node_id = NodeId(self.book.all().len() as u64 + 1);
@@ -249,8 +253,9 @@ impl Starting {
         }
     }
 
-    /// Starts the configured relay, which the other members may need for their quorum. The port is never
-    /// needed again, because a node that has applied for admission restarts before it runs Raft.
+    /// Starts the relay that this node is configured to serve, because the other members may need it to form a quorum. The relay
+    /// can keep its port: a node that has applied for a new ID restarts before it runs Raft, so this process never binds the
+    /// port again.
     pub(super) fn serve_relay(&self, endpoint: &Arc<NodeEndpoint>) -> Result<(), NodeError> {
         if self.relay.get().is_none()
             && let Some(listener) = listen_for_relay(&self.settings.config)?
@@ -261,8 +266,8 @@ impl Starting {
         Ok(())
     }
 
-    /// Sets the affiliation with which nodes that call by host name are answered. With `None`, they are
-    /// rejected. The affiliation must be set to `None` before it can change.
+    /// Sets the answer that nodes get when they call this one by host name and ask whether it belongs to a cluster. With `None`,
+    /// such calls are rejected. To replace one answer with another, first set it to `None`.
     pub(super) fn answer_with(&self, affiliation: Option<Affiliation>) {
         if affiliation.is_some() == self.servers.borrow().is_some() {
             return;

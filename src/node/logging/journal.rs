@@ -1,9 +1,10 @@
-//! The journal of systemd, with fields by which one finds the lines of a node, a term, a peer or a request.
+//! Logs to systemd's journal, with structured fields for finding the lines of a node, a term, a peer or a request.
 //!
-//! A line's own fields are there as `ASPEN_PEER`, `ASPEN_REQUEST_ID` and so on; every line also has
-//! `ASPEN_NODE_ID` and `ASPEN_TERM` once they are known. These names must stay stable.
+//! An event's own fields become `ASPEN_PEER`, `ASPEN_REQUEST_ID` and so on. Every line also has `ASPEN_NODE_ID` and `ASPEN_TERM`
+//! once they are known. These names must stay stable.
 //!
-//! `tracing-journald` blocks while journald does not read. So each event is copied, and the writer's thread sends it.
+//! `tracing-journald` blocks if journald does not read from its socket. So each event is copied, and sent from the log writer's
+//! own thread.
 
 use std::sync::{Arc, Mutex};
 use std::{fmt, io};
@@ -17,10 +18,10 @@ use tracing_subscriber::{Layer, Registry};
 
 use super::writer::Writer;
 
-/// In front of the name of each field.
+/// The prefix of each field's name in the journal.
 const PREFIX: &str = "ASPEN";
 
-/// The fields that all lines have, once they are known.
+/// The two fields that every line has, the node ID and the term. It is `None` until they are known.
 type Common = Option<[(&'static str, u64); 2]>;
 
 /// Writes to the journal. Clones share everything.
@@ -62,7 +63,7 @@ impl<S: Subscriber> Layer<S> for Journal {
 struct Line {
     metadata: &'static Metadata<'static>,
     common: Common,
-    /// One for each field of the metadata.
+    /// The event's values, one for each field that `metadata` declares.
     values: Vec<Option<String>>,
 }
 
@@ -91,7 +92,7 @@ impl Socket {
     }
 
     fn send(&mut self, line: &Line) {
-        // The fields of a layer cannot be changed, so it is replaced.
+        // If the node ID or the term has changed, open a new journald layer, because the fixed fields of a layer cannot be changed.
         if line.common != self.common
             && let Ok(renamed) = Self::open(line.common)
         {

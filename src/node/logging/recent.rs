@@ -3,7 +3,7 @@
 //! It must never keep more than an event's message, because the other fields may hold anything.
 //!
 //! # Invariants
-//! The newest `RECENT_PROBLEMS_MAX_COUNT`, each with the first `RECENT_PROBLEM_MAX_BYTES` of its message.
+//! Only the newest `RECENT_PROBLEMS_MAX_COUNT` problems are kept, each with the first `RECENT_PROBLEM_MAX_BYTES` of its message.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -65,7 +65,7 @@ impl<S: Subscriber> Layer<S> for RecentProblems {
     }
 }
 
-/// The message of an event, cut to what is kept of it.
+/// Collects the message of an event, truncated to `RECENT_PROBLEM_MAX_BYTES`.
 #[derive(Default)]
 struct Message(String);
 

@@ -1,8 +1,8 @@
-//! Keeps log filters working whose targets an earlier release named differently.
+//! Keeps log filters working that name modules by the paths that they had in earlier releases.
 //!
-//! A target is a module path, so it changes when code moves. A module has every name that a release gave it, and a
-//! filter selects it by any of them. If several directives match, the one that leaves the least of a name unmatched wins,
-//! as in a filter with today's names alone.
+//! A filter's target is a module path, so it changes when code moves. Here a filter selects a module by any path that the module
+//! had in any release. If several directives match, the most specific one wins, just as it would with today's paths. That is the
+//! directive that leaves the shortest part of a path unmatched.
 //!
 //! ```text
 //! warn,aspen::storage=debug,aspen::storage::log_redb=off   adds   aspen_store=debug,aspen_store::wal=off
@@ -13,7 +13,8 @@ use std::collections::BTreeSet;
 
 use tracing::level_filters::LevelFilter;
 
-/// The path of a module in release 0.1.4, and its other paths in earlier releases. Submodules follow their parent unless they have a row.
+/// Each row has a module's path in release 0.1.4, and the paths that it had in earlier releases. A submodule without a row of
+/// its own is renamed along with its parent.
 const MODULES: &[(&str, &[&str])] = &[
     ("aspen_access", &["aspen_node::access"]),
     ("aspen_access::open_files", &["aspen::node::open_files", "aspen_node::open_files"]),
@@ -154,8 +155,9 @@ const MODULES: &[(&str, &[&str])] = &[
     ("aspen_transport::wire::mux", &["aspen::transport::numbered", "aspen_node::transport::numbered"]),
 ];
 
-/// Today's path of a module that logs, and its paths from release 0.1.4 on. When such a module moves, add a row, or put
-/// the new path first and add the old one to the list.
+/// The modules that log and that have moved since release 0.1.4. Each row has today's path, and the module's earlier paths from
+/// release 0.1.4 on. When such a module moves, add a row. If it already has one, put the new path first, and add the old path to
+/// the list.
 const MOVED_MODULES: Modules<'static> = &[
     ("aspen_raft::consensus::checked_network", &["aspen_raft::consensus::timed_network"]),
     ("aspen_service", &["aspen_raft::service"]),
@@ -201,7 +203,7 @@ const MOVED_MODULES: Modules<'static> = &[
 
 type Modules<'a> = &'a [(&'a str, &'a [&'a str])];
 
-/// One directive of a filter. A bare level has the empty target.
+/// One directive of a filter, such as `aspen_store=debug`. A directive that is only a level, such as `info`, has an empty target.
 struct Directive<'a> {
     target: &'a str,
     /// What follows the target, such as `=debug` or `[{peer}]=trace`.
@@ -218,7 +220,8 @@ impl<'a> Directive<'a> {
     }
 }
 
-/// Appends the directives that make a filter mean with today's targets what it meant with earlier ones.
+/// Returns `filter` with additional directives, so that targets written as the module paths of earlier releases select the same
+/// code under today's paths.
 pub(super) fn translate(filter: &str) -> String {
     translate_by(MODULES, MOVED_MODULES, filter)
 }
@@ -238,7 +241,8 @@ fn translate_by(modules: Modules<'_>, moved: Modules<'_>, filter: &str) -> Strin
     for target in &targets {
         let names = Vec::from_iter(names_of(moved, target).iter().flat_map(|name| names_of(modules, name)));
         let winner = closest(&by_target, &names);
-        // A directive that was added for a parent would apply to this target too.
+        // A directive that was already added for a parent module would apply to this target too, so this target then needs a
+        // directive of its own.
         let is_shadowed = added.iter().any(|parent| target.starts_with(parent));
         if is_shadowed || winner.is_some_and(|winner| !target.starts_with(winner.target)) {
             translated += &format!(",{target}{}", winner.map_or("=off", |winner| &winner.rest));
@@ -254,7 +258,7 @@ fn translate_by(modules: Modules<'_>, moved: Modules<'_>, filter: &str) -> Strin
     translated
 }
 
-/// The name of a target after the moves of one table.
+/// Returns the path that `target` has after the renames in the table `modules`. A target that was not renamed is returned unchanged.
 fn later_name(modules: Modules<'_>, target: &str) -> String {
     let names = modules.iter().flat_map(|&(today, earlier)| earlier.iter().map(move |&name| (today, name)));
     let matches = names.filter_map(|(today, name)| Some((today, target.strip_prefix(name)?)));
@@ -263,19 +267,20 @@ fn later_name(modules: Modules<'_>, target: &str) -> String {
         .map_or_else(|| target.to_owned(), |(today, below)| format!("{today}{below}"))
 }
 
-/// All names that one table has for a target, its own included.
+/// Returns the earlier paths that the table `modules` lists for `target`, followed by `target` itself.
 fn names_of(modules: Modules<'_>, target: &str) -> Vec<String> {
     let rows = modules.iter().filter_map(|&(today, earlier)| Some((earlier, target.strip_prefix(today)?)));
     let (earlier, below) = rows.min_by_key(|(_, below)| below.len()).unwrap_or_default();
     earlier.iter().map(|name| format!("{name}{below}")).chain([target.to_owned()]).collect()
 }
 
-/// The directive that matches one of the names most closely. Of equal ones, the last wins.
+/// Returns the directive that matches any of a module's `names` most specifically. If several match equally well, the last one wins.
 fn closest<'a, 'b>(directives: &'a [Directive<'b>], names: &[String]) -> Option<&'a Directive<'b>> {
     let matches = directives.iter().filter_map(|directive| {
         let unmatched =
             names.iter().filter_map(|name| name.strip_prefix(directive.target)).map(str::len).min()?;
-        // A prefix of every crate's name, like a bare level, yields to any target that names a module.
+        // A target such as `aspen` matches all of Aspen's crates, just as a global level does. It therefore ranks below any
+        // target that names a specific crate or module.
         let names_module = !"aspen".starts_with(directive.target);
         Some(((names_module, Reverse(unmatched), directive.target.len()), directive))
     });

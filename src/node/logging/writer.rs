@@ -1,7 +1,7 @@
-//! Writes log lines on a thread of their own, so that a full pipe or a hanging journald does not stop the node.
+//! Writes log lines on a dedicated thread, so that a full pipe or a hanging journald does not stop the node.
 //!
-//! A caller waits for its line, so a crash loses none while the output is fast. Callers only queue their lines while it is
-//! slow or stalled. Lines that do not fit into the queue are counted and dropped.
+//! Normally a caller waits until its line is written, so a crash loses no lines. While the output is slow or stalled, callers
+//! queue their lines and do not wait. Lines that do not fit into the queue are counted and dropped.
 
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -9,16 +9,17 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
-/// Time that all callers together wait for their lines in a second. It is far below an election timeout.
+/// The most time in each second that all callers together may spend waiting for their lines to be written. It is far below an
+/// election timeout.
 const WAIT_PER_SECOND: Duration = Duration::from_millis(200);
 
-/// Time for the queued lines when the process ends.
+/// How long an exiting process waits for the queued lines to be written.
 const FLUSH_WAIT: Duration = Duration::from_secs(3);
 
-/// Pause between two attempts of a flush to get into a full queue.
+/// The pause before `flush` tries again to add its request to a full queue.
 const FLUSH_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Lines that wait for a stalled output.
+/// The most lines that can be queued while the output is stalled.
 const QUEUE_MAX_LINES: usize = 4_096;
 
 /// The queue of this process's log.
@@ -80,7 +81,7 @@ impl Writer {
         Ok(Arc::new(writer))
     }
 
-    /// Has the thread run a function that writes one line.
+    /// Queues `write`, a function that writes one line, to run on the writer's thread.
     pub(super) fn line(&self, write: impl FnOnce() + Send + 'static) {
         let Some(written) = enqueue(&self.queue, write) else {
             self.backlog.dropped_lines.fetch_add(1, Relaxed);
@@ -127,7 +128,8 @@ fn drain(lines: &Receiver<Line>, backlog: &Backlog) {
         }
         let dropped = backlog.dropped_lines.swap(0, Relaxed);
         if dropped > 0 {
-            // This line is queued like any other, and this thread must not wait for itself.
+            // Mark the output as stalled, so that the warning below does not wait to be written. It goes through the queue like
+            // any other line, and this thread would be waiting for itself.
             backlog.is_stalled.store(true, Relaxed);
             tracing::warn!(
                 "dropped {dropped} log lines because the log output was blocked: check the process or file that receives the log"

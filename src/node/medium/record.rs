@@ -26,7 +26,7 @@ pub(super) struct Record {
     pub(super) format: u32,
     /// Whether the last start was in memory.
     pub(super) is_in_memory: bool,
-    /// The ids under which the node ran in memory in a cluster with other members.
+    /// The node IDs under which this node ran in memory while its cluster had other members.
     pub(super) former_ids: BTreeSet<NodeId>,
 }
 

@@ -1,9 +1,10 @@
 //! Repeats metrics under the names that etcd's dashboards and alerts use.
 //!
-//! The copies are made from the rendered page, so they cost a request nothing and always equal their source. A name
-//! must never be listed if etcd means something else by it: `docs/reference/metrics.md` says which are left out.
+//! The copies are made from the rendered Prometheus text, so they add no work to client requests, and always equal their source.
+//! Never list a name if etcd's metric of that name measures something else. `docs/reference/metrics.md` says which names are
+//! left out.
 
-/// The name in etcd, and the series in Aspen with at most one label.
+/// Pairs of a metric's name in etcd and the Aspen series that it copies. The Aspen series may be selected by at most one label.
 pub const NAMES: &[(&str, &str)] = &[
     ("etcd_server_has_leader", "aspen_raft_has_leader"),
     ("etcd_server_is_leader", "aspen_raft_is_leader"),
@@ -21,7 +22,7 @@ pub const NAMES: &[(&str, &str)] = &[
     ("etcd_debugging_mvcc_compact_revision", "aspen_store_compacted_revision"),
 ];
 
-/// The copies of the metrics on a page.
+/// Given Aspen's rendered metrics in `page`, returns the copies of those metrics under etcd's names.
 pub(super) fn render(page: &str) -> String {
     NAMES.iter().filter_map(|(alias, source)| copy(page, alias, source)).collect()
 }
@@ -30,7 +31,8 @@ fn copy(page: &str, alias: &str, source: &str) -> Option<String> {
     let (name, label) = split_labels(source);
     let mut family = page.split_once(&format!("# TYPE {name} "))?.1.lines();
     let kind = match family.next()? {
-        // Prometheus reserves this suffix for counters, and etcd has it on some gauges.
+        // Export such a gauge as untyped. etcd has gauges whose names end in `_total`, but Prometheus reserves that suffix for
+        // counters.
         "gauge" if alias.ends_with("_total") => "untyped",
         kind => kind,
     };

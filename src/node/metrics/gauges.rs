@@ -14,13 +14,14 @@ use aspen_store::state::StateReader;
 /// Pause between two runs of [`publish`], well below the usual scrape intervals.
 pub(crate) const PUBLISH_INTERVAL_MS: u64 = 2_000;
 
-/// Pause between two diagnoses.
+/// The pause between two runs of the checks of `aspen doctor`, whose results are published as gauges.
 const DIAGNOSIS_INTERVAL_MS: u64 = 10_000;
 
-/// The greatest age of a report, fetched by another task, that a diagnosis reuses.
+/// The periodic checks of `aspen doctor` reuse a member's report that another task has fetched, if it is at most this old.
 const REPORT_MAX_AGE_MS: u64 = 500;
 
-/// The findings that have alerts. Their series exist from the start, and those of others from their first occurrence.
+/// The codes of the findings of `aspen doctor` that have alerts. Their series exist from the node's start. The series of any
+/// other finding exists only from its first occurrence.
 const ALERTED_CODES: &[&str] = &[
     "hashes_differ",
     "member_diverged",
@@ -41,7 +42,8 @@ const BACKUP_SEARCH_INTERVAL_MS: u64 = 5_000;
 /// Keeps the time of the last stored backup in a gauge. It comes from the replicated audit log, so all members report the
 /// same time, also after a restart. Runs until it is dropped.
 pub(crate) async fn keep_last_backup(audit: AuditLog) {
-    // `ChainProgress` sets this one. Its series exists before the first report.
+    // `ChainProgress` sets this gauge when a backup chain reports its progress. Create the series now, so that it exists before
+    // the first report.
     metrics::gauge!("aspen_backup_chain_timestamp_seconds").increment(0);
     loop {
         if let Some(last_ms) = audit.last_backup_ms().await {
@@ -72,7 +74,8 @@ pub(crate) async fn keep_fault_tolerance(agents: Arc<dyn NodeAgents>) {
 /// Sets the gauges.
 pub(crate) fn publish(raft: &RaftHandle, reader: &StateReader, status: &ClusterStatus) {
     let raft = observe::metrics(raft);
-    // Raft names its last leader until there is a new one.
+    // Raft keeps reporting its last leader until a new one is elected. So ignore that leader if the node's status says that
+    // there is none, or that this node was removed.
     let leader =
         raft.current_leader.filter(|_| !matches!(status.state, NodeState::NoLeader | NodeState::Removed));
     let gauges = [

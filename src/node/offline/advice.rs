@@ -1,4 +1,4 @@
-//! The steps that `repair` and `recover` leave to the operator.
+//! The instructions that `repair` and `recover` print, for the steps that the operator must do by hand.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use crate::startup::banner::reachable;
 /// How an empty node joins a cluster.
 #[derive(Clone, Copy)]
 pub(super) enum JoinsBy {
-    /// By itself, with `peers` or `initial_cluster`.
+    /// The node joins by itself, because the setting `peers` or `initial_cluster` lists the members.
     List,
     Ticket,
 }
@@ -19,7 +19,8 @@ pub(super) enum JoinsBy {
 /// Returns the steps that replace a node whose log can no longer be trusted.
 pub(super) fn replacement(dir: &Path, report: &Report, joins_by: JoinsBy) -> String {
     let id = report.node_id.map_or("NAME".to_owned(), |id| id.to_string());
-    // `mv` needs the directory's own name, without a trailing slash. This process has entered the directory.
+    // The suggested `mv` needs the directory's own name, without a trailing slash. If the path has no final name or is a
+    // symbolic link, use the working directory: this process has already changed into the data directory.
     let named = dir.file_name().map(|name| dir.with_file_name(name)).filter(|named| !named.is_symlink());
     let dir = quoted(named.or_else(|| std::env::current_dir().ok()).unwrap_or_else(|| dir.to_owned()));
     let otherwise = match joins_by {

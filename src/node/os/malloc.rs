@@ -8,17 +8,20 @@
 #[cfg(target_env = "gnu")]
 const MEMORY_ARENAS_MAX_COUNT: i32 = 4;
 
-/// Memory below which there is one heap. Each heap can keep as much as two caches, which a defragmentation fills, so four
-/// of them take about all the memory that the caches were sized for.
+/// If the process may use less memory than this, the allocator gets only one heap. A defragmentation fills the store's caches,
+/// and each heap can then retain as much memory as two caches take. Four heaps would therefore take about all the memory for
+/// which the caches were sized.
 #[cfg(target_env = "gnu")]
 const SEVERAL_ARENAS_MIN_BYTES: u64 = 2 * aspen_store::memory::AMPLE_BYTES;
 
-/// Size from which a freed block goes back to the kernel. By default glibc raises it up to 32 MiB, and each Argon2 hash
-/// can then leave a hole of 19 MiB that is too small for the next, aligned one.
+/// glibc's mmap threshold: a block of at least this size goes back to the kernel when it is freed. By default glibc raises the
+/// threshold up to 32 MiB. Each Argon2 password hash can then leave a hole of 19 MiB in the heap, which is too small for the
+/// aligned block of the next hash.
 #[cfg(target_env = "gnu")]
 const MAPPED_MIN_BYTES: i32 = 8 * 1024 * 1024;
 
-/// That size if memory is scarce, when the holes that large requests leave matter too.
+/// glibc's mmap threshold if memory is scarce: a block of at least this size goes back to the kernel when it is freed. It is
+/// low, because even the holes that large requests leave in the heap matter then.
 #[cfg(target_env = "gnu")]
 const SCARCE_MAPPED_MIN_BYTES: i32 = 256 * 1024;
 

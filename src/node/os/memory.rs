@@ -1,11 +1,12 @@
-//! How much memory the process may use. Each function blocks for a moment.
+//! Determines how much memory the process may use. The functions here block briefly.
 
 use std::fs;
 use std::path::Path;
 
 use rustix::process::{Resource, getrlimit};
 
-/// The memory that other programs leave. A unit with `ProcSubset=pid` cannot see it.
+/// The machine's memory that is still available. Returns `None` in a systemd unit with `ProcSubset=pid`, which cannot read
+/// `/proc/meminfo`.
 pub(crate) fn available_bytes() -> Option<u64> {
     bytes_in(&read("/proc/meminfo"), "MemAvailable:")
 }
@@ -14,7 +15,7 @@ pub(crate) fn available_bytes() -> Option<u64> {
 pub(crate) fn limit_bytes() -> u64 {
     let limits = [
         physical_bytes(),
-        // The limit of an LXC container, as in Proxmox, shows only here.
+        // The memory limit of an LXC container, as in Proxmox, shows only in `/proc/meminfo`.
         bytes_in(&read("/proc/meminfo"), "MemTotal:"),
         cgroup_limit(Path::new("/sys/fs/cgroup"), &read("/proc/self/cgroup")),
         getrlimit(Resource::Data).current,
@@ -62,7 +63,8 @@ fn cgroup_limit(root: &Path, groups: &str) -> Option<u64> {
     groups.lines().filter_map(of_line).min()
 }
 
-/// Parses a file with a limit, or the statistics of cgroup v1, which include the limits of groups outside of a container.
+/// Parses the memory limit from the text of a cgroup file. The text is either just a limit, or the memory statistics of cgroup
+/// v1, which also reflect the limits of groups outside of a container.
 fn limit_in(text: &str) -> Option<u64> {
     text.lines().find_map(|line| line.trim_start_matches("hierarchical_memory_limit ").parse().ok())
 }

@@ -1,9 +1,9 @@
-//! The signals that stop, restart and reload a node.
+//! Handles the signals that stop (SIGTERM), restart (SIGINT) and reload (SIGHUP) a node.
 //!
 //! # Invariants
-//! They are blocked in every thread, and read from a descriptor. The mask and pending signals survive `exec`, which
-//! handlers do not, so a node that executes itself again neither dies of a signal nor misses one. Another build
-//! gets them unblocked, because 0.1.2 uses handlers and would never receive them.
+//! The signals are blocked in every thread, and read from a file descriptor. Unlike handlers, the signal mask and pending
+//! signals survive `exec`. So a node that executes its binary again neither dies of a signal nor misses one. Before it executes
+//! a different build, the node unblocks the signals, because release 0.1.2 uses handlers and would never receive them.
 
 use std::io;
 use std::sync::Arc;
@@ -20,9 +20,11 @@ use super::systemd;
 /// A request to stop the node. Clones share it.
 #[derive(Clone)]
 pub struct Stop {
-    /// Cancelled when the node is to stop, either now or in its turn.
+    /// Cancelled on any request to stop the node: to stop at once, or to restart in its turn. Voters take turns to restart, so
+    /// that a majority keeps serving.
     pub asked: CancellationToken,
-    /// Cancelled when the node must stop without waiting for its turn. That cancels `asked` too.
+    /// Cancelled when the node must stop at once, without waiting for its turn among the voters that restart. That cancels
+    /// `asked` too.
     pub now: CancellationToken,
 }
 
@@ -37,12 +39,14 @@ impl Default for Stop {
 pub struct Signals(SignalFd);
 
 impl Signals {
-    /// Blocks only SIGHUP, so that a process that still reads its settings can be interrupted.
+    /// Blocks SIGHUP, so that a request to reload stays pending. SIGINT and SIGTERM are not blocked, so they can still interrupt
+    /// a process that is reading its settings.
     pub fn defer_reload() {
         SigSet::from(Signal::SIGHUP).thread_block().expect("the signal is valid");
     }
 
-    /// Blocks all three. The process must still have only one thread.
+    /// Blocks SIGHUP, SIGINT and SIGTERM, and opens the descriptor from which they are read. The process must still have only
+    /// one thread.
     ///
     /// # Errors
     /// If the descriptor cannot be opened.
@@ -52,8 +56,8 @@ impl Signals {
         Ok(Self(SignalFd::with_flags(&signals, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?))
     }
 
-    /// Unblocks them in this thread. A pending stop then ends the process. A pending reload is dropped,
-    /// because the next binary reads the settings anyway.
+    /// Unblocks SIGHUP, SIGINT and SIGTERM in this thread, before another binary is executed. A pending SIGINT or SIGTERM then
+    /// ends the process. A pending SIGHUP is dropped, because the next binary reads the settings anyway.
     pub fn unblock() {
         if let Ok(reload) = SignalFd::with_flags(&Signal::SIGHUP.into(), SfdFlags::SFD_NONBLOCK) {
             reload.read_signal().ok();
@@ -61,12 +65,13 @@ impl Signals {
         handled().thread_unblock().expect("the signals are valid");
     }
 
-    /// Acts on them for as long as the current runtime runs.
+    /// Spawns a task that reads the signals, and cancels `stop` or notifies `reload` for each. The task runs for as long as the
+    /// current runtime does.
     ///
     /// # Errors
     /// If the runtime cannot poll the descriptor.
     pub fn follow(self, stop: Stop, reload: Arc<Notify>) -> io::Result<()> {
-        // It is read like a pipe, and `AsyncFd` would need unsafe code.
+        // Read the signal descriptor as if it were a pipe, because `AsyncFd` would need unsafe code.
         let mut signals = pipe::Receiver::from_owned_fd_unchecked(self.0.into())?;
         tokio::spawn(async move {
             while let Ok(signal) = next(&mut signals).await {
@@ -81,7 +86,7 @@ fn handled() -> SigSet {
     Signal::SIGHUP | Signal::SIGINT | Signal::SIGTERM
 }
 
-/// Reads one record, whose first field is the signal's number.
+/// Reads the next signal from the descriptor. Each signal arrives as a record whose first field is its number.
 async fn next(signals: &mut pipe::Receiver) -> io::Result<Signal> {
     let mut record = [0; size_of::<siginfo>()];
     signals.read_exact(&mut record).await?;
@@ -95,7 +100,7 @@ fn act(signal: Signal, stop: &Stop, reload: &Notify) {
             tracing::warn!("received {signal} again: exiting immediately");
             std::process::exit(1);
         }
-        // It is the unit's `RestartKillSignal`.
+        // systemd sends SIGINT to restart the node: the unit sets it as its `RestartKillSignal`.
         Signal::SIGINT if systemd::is_supervising() && !stop.asked.is_cancelled() => {
             tracing::info!("received {signal}: shutting down for a restart");
             stop.asked.cancel();

@@ -13,7 +13,7 @@ pub(crate) fn probe(dir: &Path) -> Probe {
     Box::new(move || capacity(&dir))
 }
 
-/// The name of a directory's file system, if that keeps its files only in memory.
+/// The type of a directory's file system, such as tmpfs, if that file system keeps its files only in memory. Otherwise `None`.
 pub(crate) fn volatile_kind(dir: &Path) -> Option<&'static str> {
     // The magic numbers of statfs(2). The width and the sign of the field depend on the platform.
     match i128::from(rustix::fs::statfs(dir).ok()?.f_type) & 0xffff_ffff {
@@ -26,7 +26,8 @@ pub(crate) fn volatile_kind(dir: &Path) -> Option<&'static str> {
 fn capacity(dir: &Path) -> io::Result<Capacity> {
     let found = rustix::fs::statvfs(dir)?;
     let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
-    // The blocks that are kept for root never count, because root cannot use them in a user namespace or on NFS.
+    // The blocks that are reserved for root do not count as free even if the node runs as root, because root cannot use them in
+    // a user namespace or on NFS.
     Ok(Capacity { total_bytes: bytes(found.f_blocks), free_bytes: bytes(found.f_bavail) })
 }
 

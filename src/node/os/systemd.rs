@@ -28,8 +28,8 @@ use crate::logging::LogControl;
 /// Pause between two status reports to systemd.
 const SYSTEMD_STATUS_INTERVAL_MS: u64 = 1_000;
 
-/// The file in the runtime directory with the result of the last reload. The unit's `ExecReload` empties it, sends the
-/// signal, and waits for a result. Its name and its words must stay stable.
+/// The file in the runtime directory that holds the result of the last reload. The unit's `ExecReload` empties it, sends SIGHUP,
+/// and waits until the node writes a result. The file's name and the results (`applied` and `refused`) must stay stable.
 const RELOAD_RESULT_FILE: &str = "reload";
 
 /// What `systemctl status` shows for this process.
@@ -52,7 +52,7 @@ pub(crate) fn last_status() -> Option<String> {
 
 /// Shows the progress of a long start, and extends the unit's start timeout.
 pub(crate) fn still_starting(progress: &str) {
-    /// Half an hour. Verifying a large file is one step, with no report in between.
+    /// How much longer systemd waits for the start: half an hour. The verification of a large file reports no progress until it ends.
     const EXTENSION_US: u32 = 30 * 60 * 1_000_000;
     notify(&[NotifyState::ExtendTimeoutUsec(EXTENSION_US), NotifyState::Status(progress)]);
 }
@@ -62,8 +62,8 @@ pub fn ready(status: &ClusterStatus) {
     notify(&[NotifyState::Ready, NotifyState::Status(&status_line(status))]);
 }
 
-/// Reports a node that waits for its cluster as started and alive, until it is dropped. Otherwise the start of the first
-/// machine would block until the last one is installed.
+/// Keeps notifying systemd that the node is ready and alive while the node still waits for its cluster to form. Runs until the
+/// future is dropped. Without this, `systemctl start` on the first machine would block until the last machine is installed.
 pub(crate) async fn keep_waiting(status: BootstrapStatus) {
     loop {
         let status_line = status.message();
@@ -72,7 +72,7 @@ pub(crate) async fn keep_waiting(status: BootstrapStatus) {
     }
 }
 
-/// Shows the progress of a start that the unit's timeout limits.
+/// Shows the progress of the start in `systemctl status`, without extending the unit's start timeout.
 pub(crate) fn show(progress: &str) {
     notify(&[NotifyState::Status(progress)]);
 }
@@ -95,7 +95,8 @@ pub(crate) fn settings_refused() {
     write_reload_result("refused\n");
 }
 
-/// The runtime directory is in memory, so this does not block.
+/// Writes the result of a reload to the file that the unit's `ExecReload` waits on. The file is in the runtime directory, which
+/// is in memory, so this does not block.
 fn write_reload_result(result: &str) {
     if let Some(path) = runtime_directory().map(|dir| dir.join(RELOAD_RESULT_FILE))
         && let Err(error) = fs::write(&path, result)
@@ -118,7 +119,8 @@ pub fn stopping() {
 /// Sends the node's status and the watchdog's keep-alives to systemd.
 #[derive(Clone)]
 pub(crate) struct Systemd {
-    /// `None` on Hiqlite, which runs its own Raft. Keep-alives are then sent without a check.
+    /// The Raft that must answer before a keep-alive is sent. It is `None` on the Hiqlite backend, which runs its own Raft.
+    /// Keep-alives are then sent without a check.
     raft: Option<RaftHandle>,
     cluster: Arc<dyn ClusterController>,
     logs: LogControl,

@@ -4,10 +4,12 @@ use aspen_access::declared::Declared;
 use aspen_model::{Finding, Severity};
 use aspen_service::replica::own_findings::RELOAD_REFUSED;
 
-/// The most skipped users that are reported, because each report of the node carries their findings.
+/// The most findings that a node reports about declared users that were skipped. The number is limited, because every status
+/// report of the node carries these findings.
 const SKIPPED_USERS_MAX_COUNT: usize = 16;
 
-/// The reason stays in the log, because it may quote a setting, and every client can read findings.
+/// The finding that this node's last reload was refused. It omits the reason, which is only logged: the reason may quote a
+/// setting, and every client can read findings.
 pub(super) fn refused(node: &str) -> Finding {
     let message = format!(
         "node {node} has refused its last reload. It runs with its earlier settings, and may not start again with the new ones"

@@ -19,11 +19,11 @@ pub struct Banner {
     pub name: Option<String>,
     /// Where its HTTP API listens.
     pub http_addr: SocketAddr,
-    /// The flags that `aspen` needs for that port's TLS. It is `None` without TLS.
+    /// The flags that the `aspen` command needs to connect to the HTTP API over TLS. It is `None` without TLS.
     pub tls_flags: Option<String>,
-    /// The file of settings that `aspen` can read instead of those flags.
+    /// The node's settings file, if the `aspen` command can read that file instead of being given `tls_flags`.
     pub tls_settings: Option<PathBuf>,
-    /// The file with the token that it asks for.
+    /// The file with the token that the HTTP API requires from clients.
     pub token_file: Option<PathBuf>,
     /// The flags with which `aspen` logs in, if it must.
     pub login: Option<String>,
@@ -40,7 +40,8 @@ pub struct Banner {
     pub hiqlite: Option<String>,
 }
 
-/// The address at which this machine reaches a port. For a wildcard that is IPv4's loopback address, which `[::]` serves too.
+/// The address at which a client on this machine reaches a listener that is bound to `addr`. For a wildcard address, this is
+/// `127.0.0.1`, which a listener on `[::]` serves too.
 pub(crate) fn reachable(addr: SocketAddr) -> SocketAddr {
     if addr.ip().is_unspecified() { (Ipv4Addr::LOCALHOST, addr.port()).into() } else { addr }
 }
@@ -85,26 +86,28 @@ impl fmt::Display for Banner {
 }
 
 impl Banner {
-    /// The flags for a login as root, or with a placeholder if root has no password. The node's token needs none.
+    /// The login flags for the `aspen` commands that the banner suggests: those for the user root, or a placeholder name if root
+    /// has no password. Returns `None` if authentication is off, or if the node has a token, which needs no login.
     pub(crate) fn login_flags(config: &Config) -> Option<String> {
         if !config.auth_enabled || config.http_token_path().is_some() {
             return None;
         }
         Some(match config.users.get(ROOT).and_then(|root| config.password_path(root)) {
-            // Only the node's own unit may use a credential.
+            // Do not suggest a password file that the command could not use: a systemd credential is only for the node's own unit.
             Some(file) if secret_file::read(&file, None).is_err() => " --user root".to_owned(),
             Some(file) => format!(" --user root --password-file {}", quoted_absolute(&file)),
             None => " --user NAME".to_owned(),
         })
     }
 
-    /// The flags for a node with TLS. They trust its own certificate, because the node does not know its CA's file.
+    /// The TLS flags for the `aspen` commands that the banner suggests, or `None` without TLS. `--ca-cert` names the node's own
+    /// certificate, because the node does not know the file of its CA.
     pub(crate) fn tls_flags(config: &Config) -> Option<String> {
         let client = if config.client_ca.is_some() { " --cert FILE --cert-key FILE" } else { "" };
         Some(format!(" --ca-cert {}{client}", quoted_absolute(config.tls_cert.as_ref()?)))
     }
 
-    /// The file of settings of a node with TLS, if `aspen` finds all that it needs there.
+    /// The settings file of a node with TLS, if the `aspen` command finds everything there that it needs to connect to the node.
     pub(crate) fn tls_settings(settings: &Loaded) -> Option<PathBuf> {
         let Origin::File(file) = settings.origin("tls_cert") else { return None };
         let Config { tls_cert, client_ca, unix_socket, .. } = &settings.config;

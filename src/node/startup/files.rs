@@ -1,4 +1,5 @@
-//! The files outside of the data directory that a start needs. `--check-config` and a reload check them, and change none.
+//! Checks the files outside of the data directory that a node needs to start, without changing them. `--check-config` and
+//! reloads use this check.
 
 use aspen_access::Configured;
 use aspen_access::unix_socket::SocketFile;

@@ -52,16 +52,18 @@ fn origin(metadata: &Metadata) -> Origin {
 pub(crate) fn listed_id(config: &Config, key: PublicKey) -> Result<Option<NodeId>, NodeError> {
     let peers = config.listed_peers()?;
     let listed = peers.iter().find(|peer| peer.info.public_key == key);
-    // Without this check, the node would store the default ID 1, which is another node's.
+    // Refuse an unlisted key if `peers` gives ID 1 to another node. This node would otherwise store 1, the default ID, as its own.
     if listed.is_none() && peers.iter().any(|peer| peer.node_id == NodeId(1)) {
         return Err(NodeError::KeyNotListed { key });
     }
     Ok(listed.map(|peer| peer.node_id))
 }
 
-/// Refuses a `node_id` that differs from the stored one. The setting is ignored if a cluster has assigned the
-/// stored ID. It is also ignored if the node is in a cluster and `peers` lists its key under that `node_id`,
-/// as after a recovery.
+/// Refuses the setting `node_id` if it differs from the ID that is stored in the data directory. In two cases, a differing
+/// setting is ignored instead:
+///
+/// - A cluster has assigned the stored ID.
+/// - The node is in a cluster, and `peers` lists its key under the configured `node_id`, as after a recovery.
 pub(crate) fn check_id(config: &Config, stored: &Metadata) -> Result<(), NodeError> {
     let Some(given) = config.node_id.filter(|given| *given != stored.node_id()) else { return Ok(()) };
     let is_own_entry = |peer: &Peer| (peer.node_id, peer.info.public_key) == (given, stored.public_key());

@@ -58,7 +58,8 @@ pub(crate) struct StartedRaft {
 pub(crate) async fn start(resources: &Resources) -> Result<StartedRaft, NodeError> {
     let Resources { config, medium, memory, data_dir, metadata, endpoint, .. } = resources;
     let timings = timings(config);
-    // Only `snapshot_policy` asks for snapshots, because openraft would not defer one for a member that catches up.
+    // Turn off openraft's own snapshot trigger, which would not wait for a member that is catching up. The module
+    // `snapshot_policy` requests all snapshots instead.
     let entries_max_count = u64::MAX;
     let settings = RaftSettings::new(metadata.node_id(), timings, entries_max_count);
     let watermarks = Arc::new(Watermarks::default());
@@ -82,7 +83,8 @@ pub(crate) async fn start(resources: &Resources) -> Result<StartedRaft, NodeErro
         return Err(NodeError::StateBehindLog { dir: data_dir.path().to_owned(), applied, purged });
     }
     state.ensure_supported().map_err(NodeError::NotSupported)?;
-    // Opening the state has removed leftover files, which would have made the disk count as full.
+    // Measure the free space only now, after opening the state has removed leftover files. Those files could have made the disk
+    // count as full.
     let reserve = config.storage_options.disk_reserve_bytes;
     let space = Space::watch(medium.probe(data_dir.path()), reserve, watermarks.clone());
     let unknown = StorageError::io("determine the free space in", data_dir.path());
@@ -110,11 +112,11 @@ pub(crate) async fn start(resources: &Resources) -> Result<StartedRaft, NodeErro
     Ok(StartedRaft { raft, consensus, read_quorum, reader, inbox, disk, scrubber, dialer, timings })
 }
 
-/// Raises the stored vote to the leader of the node's last entry. It can be lower if the log is an older copy than the state.
-/// The node would then campaign for a term that it has led before, and openraft panics if it wins.
+/// Raises the stored vote to the term and the leader of the node's last entry, if the vote is lower. That can happen if the log
+/// on disk is an older copy than the state. With the lower vote, the node would campaign for a term that it has led before, and
+/// openraft panics if it wins.
 ///
-/// The new vote is not committed, so other members can still detect that the log has forgotten the committed
-/// one.
+/// The new vote is not marked as committed, so other members can still detect that this node's log has lost its committed vote.
 async fn raise_outdated_vote(log: &mut DiskLog, found: DurablePosition) -> io::Result<()> {
     let least = found.log.map(|last| Vote::new(last.leader_id.term, last.leader_id.node_id));
     match least {

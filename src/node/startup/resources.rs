@@ -33,7 +33,7 @@ use crate::error::NodeError;
 use crate::identity::Identity;
 use crate::medium::Medium;
 
-/// What a node starts from.
+/// The resources that a node acquires before Raft or any task starts, such as its data directory and its endpoint.
 pub(crate) struct Resources {
     pub(crate) config: Config,
     pub(crate) data_dir: DataDir,
@@ -64,8 +64,8 @@ pub(crate) struct Listeners {
 }
 
 impl Resources {
-    /// Prepares the resources. `failure` is the error that ended the last start. `interrupted` ends any wait
-    /// for the cluster with its error.
+    /// Prepares the resources, and opens the ports. `failure` is the error that ended the previous start, if any. If the future
+    /// `interrupted` completes while this function waits for the cluster, the function returns that future's error.
     pub(crate) async fn prepare(
         mut config: Config,
         failure: Option<String>,
@@ -106,7 +106,8 @@ impl Resources {
             }
             read => read?,
         };
-        // A stored ID, or one that the cluster assigns, takes precedence: the entry may be from before the key joined again.
+        // Take the node's ID from `peers` only as a last resort. An ID that is stored, or that the cluster assigns, takes
+        // precedence: the node may have joined again under a new ID since `peers` was written.
         if config.node_id.is_none() && ticket.is_none() && !medium.holds(&data_dir.path().join(METADATA_FILE))
         {
             config.node_id = listed_id(&config, identity.public_key())?;
@@ -149,8 +150,8 @@ impl Resources {
     }
 }
 
-/// Whether a cluster has assigned a node ID to the directory. The metadata alone does not show that, because
-/// a refused node has it too.
+/// Whether a cluster has assigned a node ID to this data directory. It is not enough that the metadata file exists, because a
+/// node whose join was refused has that file too.
 fn has_joined(medium: &Medium, data_dir: &DataDir, identity: &Identity) -> Result<bool, NodeError> {
     if !medium.holds(&data_dir.path().join(METADATA_FILE)) {
         return Ok(false);
@@ -161,7 +162,8 @@ fn has_joined(medium: &Medium, data_dir: &DataDir, identity: &Identity) -> Resul
 
 pub(crate) fn refuse_missing_metadata(medium: &Medium, dir: &Path) -> Result<(), NodeError> {
     let path = dir.join(METADATA_FILE);
-    // The metadata is created first. To create it again beside a log would give that log another owner.
+    // A node creates its metadata before its log and state, so those must not exist without it. New metadata would assign the
+    // existing log to a different node identity.
     let mut others = [LOG_DIR, STATE_FILE].into_iter();
     let left = others.find(|name| medium.holds(&dir.join(name)));
     if let Some(holds) = left.filter(|_| !medium.holds(&path)) {

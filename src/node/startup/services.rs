@@ -21,7 +21,7 @@ use crate::error::NodeError;
 use crate::host::ProcessHost;
 use crate::supervisor::Supervision;
 
-/// What answers clients and other members.
+/// The running services and actors that answer clients and other members.
 pub(crate) struct StartedServices {
     pub services: Services,
     pub cluster: Arc<RaftCluster>,
@@ -89,7 +89,7 @@ pub(crate) async fn start(
     }));
     let agents = Arc::new(Agents::new(actors.clone(), cluster.clone(), services.replica.clone()));
     let reconciler = Reconciler::new(services.clone(), agents.clone().declarations());
-    // If the actor has ended, its supervisor reports that.
+    // A failed send is ignored. It means that the actor has ended, which its supervisor reports.
     actor.cast(RaftMessage::Reconcile(Box::new(reconciler))).ok();
     Ok(StartedServices { services, cluster, actors, agents, progress })
 }

@@ -36,7 +36,7 @@ use crate::reload::Reload;
 use crate::startup::raft::StartedRaft;
 use crate::startup::resources::Resources;
 
-/// What the tasks work on.
+/// The components of a running Raft member that its background tasks use.
 pub(crate) struct Member<'a> {
     pub resources: &'a Resources,
     pub started: &'a StartedRaft,
@@ -52,7 +52,7 @@ pub(crate) struct Member<'a> {
     pub systemd: Option<Systemd>,
 }
 
-/// Starts all of them.
+/// Starts all background tasks of a Raft member.
 pub(crate) fn start(tasks: &Tasks<'_>, member: &Member<'_>) {
     storage(tasks, member);
     membership(tasks, member);

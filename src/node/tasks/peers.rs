@@ -1,4 +1,5 @@
-//! Keeps the transport's peers in step with the membership, and with the files in the data directory.
+//! Background tasks that update the transport's peers when the membership changes, and that store the known peers and this
+//! node's ticket in the data directory.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use crate::startup::raft::StartedRaft;
 /// Pause before the node's ticket is written again after the disk was full.
 const ENDPOINT_FILE_RETRY_MS: u64 = 1_000;
 
-/// Admits members, and disconnects past members.
+/// Follows the membership: makes the transport admit the current members, and disconnects nodes that are no longer members.
 pub(super) async fn follow_membership(started: StartedRaft) -> Result<(), anyhow::Error> {
     let StartedRaft { raft, consensus, dialer, .. } = &started;
     let mut last = None;
@@ -56,7 +57,7 @@ pub(super) async fn save_peers(dialer: Dialer, metadata: Metadata) -> Result<(),
     }
 }
 
-/// Keeps the ticket in the data directory up to date.
+/// Keeps the endpoint file in the data directory up to date. The file holds this node's ticket, which tells others how to reach it.
 pub(super) async fn write_endpoint_file(dialer: Dialer, dir: PathBuf) -> Result<(), anyhow::Error> {
     let mut moves = dialer.endpoint.own_moves();
     loop {

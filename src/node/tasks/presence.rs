@@ -5,7 +5,8 @@ use std::time::Duration;
 use crate::data_dir::Presence;
 use crate::supervisor::TaskResult;
 
-/// Pause between two checks. What the node acknowledges in between may be lost on this member.
+/// Pause between two checks that the data directory still exists. If the directory disappears, this member may lose the writes
+/// that it acknowledges until the next check.
 const PRESENCE_CHECK_INTERVAL_MS: u64 = 1_000;
 
 /// Checks the directory periodically. It returns only with an error.

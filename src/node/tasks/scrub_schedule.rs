@@ -8,8 +8,8 @@ use aspen_store::integrity::scrub::Scrubber;
 use aspen_store::limits::SCRUB_STEP_MAX_BYTES;
 use futures::future::pending;
 
-/// Time from the start to the first scrub, which checks what the open has not checked. By then the node has
-/// caught up.
+/// Time from the node's start to its first scrub, which checks the data that was not checked when the store was opened. By then
+/// the node has caught up with the leader.
 const SCRUB_FIRST_AFTER_S: u64 = 60;
 
 /// Bytes that a scrub reads in a second: a tenth of what the slowest disk in use reads, and a few percent of
@@ -50,7 +50,7 @@ pub(super) async fn scrub(
                     tokio::time::sleep(Duration::from_micros(bytes * 1_000_000 / bytes_per_second)).await;
                 }
                 Ok(None) => break,
-                // The task `storage` reports this failure, and makes the node exit.
+                // The scrub has failed. Just wait: the task named `storage` reports the failure, and makes the node exit.
                 Err(_) => pending().await,
             }
         }

@@ -24,12 +24,12 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The most certificates that a node reports, so that a fleet of clients does not bury the other findings.
 const CERTIFICATE_FINDINGS_MAX_COUNT: usize = 20;
 
-/// What is checked.
+/// The periodic check for problems of this machine, with the things that it inspects.
 #[derive(Clone)]
 pub(super) struct SelfCheck {
     pub node_id: NodeId,
     pub replica: Arc<Replica>,
-    /// Absent if the node keeps its data in memory on purpose.
+    /// The data directory to check, or `None` if the node is configured to keep its data in memory.
     pub data_dir: Option<PathBuf>,
     pub tls: Option<Tls>,
     pub unix_socket: Option<PathBuf>,
@@ -148,13 +148,15 @@ fn kept_copies(node: &str, dir: &Path) -> Option<Finding> {
     Some(Finding::new(Severity::Note, "kept_copies", message, action))
 }
 
-/// A full disk keeps the cluster from becoming healthy, so the operator must not wait for that.
+/// The finding about old copies of data in the data directory, with advice for a full disk. The usual advice is to delete the
+/// copies once the cluster is healthy, but a full disk keeps the cluster from becoming healthy.
 fn kept_copies_on_full_disk(node: &str, dir: &Path) -> Option<Finding> {
     let finding = kept_copies(node, dir)?;
     Some(Finding { action: set_aside_advice(dir).unwrap_or(finding.action), ..finding })
 }
 
-/// The message omits the free space, because each change of it would be logged.
+/// The finding that this node lacks the disk space for the leader's data. The message omits the current free space, because the
+/// finding would otherwise be logged again whenever that number changes.
 fn no_disk_space(node: &str, medium: &str, refusal: NoSpace, dir: Option<&Path>) -> Finding {
     let message = format!(
         "node {node} cannot take the leader's data, because its {medium} lacks space: it needs up to {}, in addition to {} that are reserved",
@@ -167,8 +169,9 @@ fn no_disk_space(node: &str, medium: &str, refusal: NoSpace, dir: Option<&Path>)
     Finding::new(Severity::Warning, NO_DISK_SPACE, message, action)
 }
 
-/// Returns advice on freeing the space of `set-aside`, if that has files. The files of a repair are left out,
-/// because they may hold the only copy of a write.
+/// Advises moving or deleting the directory `set-aside`, in which a node keeps its old data after healing. Returns `None` if
+/// that directory holds no data. The advice does not cover the files that a repair has kept, because they may hold the only copy
+/// of a write.
 fn set_aside_advice(dir: &Path) -> Option<String> {
     let copies = dir.join(SET_ASIDE_DIR);
     let size = ByteSize(entries(&copies).iter().map(|path| bytes_below(path)).sum());

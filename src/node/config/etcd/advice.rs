@@ -1,7 +1,7 @@
-//! What to do instead of etcd's flags that a node does not accept, and instead of its YAML file.
+//! Advice for an operator who passes one of etcd's flags that a node does not accept, or etcd's YAML file.
 //!
-//! Such a flag is refused and never ignored, because most of them configure a cluster or security, and the
-//! operator would rely on that.
+//! Such a flag is refused and never ignored. Most of these flags configure the cluster or its security, and the operator would
+//! assume that they had taken effect.
 
 use std::ffi::OsString;
 
@@ -9,7 +9,8 @@ use clap::CommandFactory;
 
 use crate::config::flags::Flags;
 
-/// Flags without their dashes, and the advice for them. A `*` stands for any ending. The first match counts.
+/// Groups of etcd's flags, written without their dashes, each with the advice to print. A trailing `*` matches any suffix. The
+/// first group that matches is used.
 const ADVICE: &[(&[&str], &str)] = &[
     (&["config-file"], "write the settings as TOML and pass --config, or pass them as flags (docs/etcd.md)"),
     (&["listen-peer-urls"], "use --iroh-addr IP:PORT, which is a UDP port"),
@@ -110,11 +111,12 @@ pub(super) fn is_accepted(flag: &str) -> bool {
     Flags::command().get_arguments().any(|argument| argument.get_long() == Some(flag))
 }
 
-/// One message for each of etcd's flags in `arguments` that a node does not accept. It never repeats a value.
+/// Returns an error message for each of etcd's flags in `arguments` that a node does not accept. The messages never include a
+/// flag's value.
 pub fn refusals(arguments: impl IntoIterator<Item = OsString>) -> Vec<String> {
     let refusal = |argument: OsString| {
         let argument = argument.into_string().ok()?;
-        // Go programs accept one dash too.
+        // Match flags with a single dash too, because Go programs such as etcd accept them.
         let flag = argument.strip_prefix('-')?.trim_start_matches('-').split('=').next()?;
         if !argument.starts_with("--") && is_accepted(flag) {
             return Some(format!("the flag -{flag} needs two dashes: --{flag}"));

@@ -1,5 +1,5 @@
-//! etcd's environment variables. They never take effect: a node may share its environment with a real etcd, whose data
-//! directory and ports it must not take.
+//! Warns about etcd's environment variables. They never take effect, because a node may share its environment with a real etcd,
+//! and must not take that etcd's data directory and ports.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -23,7 +23,7 @@ impl EtcdVariables {
             let name = name.to_string_lossy();
             if name == "ETCD_INITIAL_CLUSTER" {
                 let value = value.to_string_lossy();
-                // A member with several URLs appears once for each.
+                // Count distinct names, because a member with several URLs appears in the list once for each URL.
                 let members = value.split(',').filter_map(|entry| entry.split('=').next()).map(str::trim);
                 found.member_count =
                     members.filter(|member| !member.is_empty()).collect::<BTreeSet<_>>().len();
