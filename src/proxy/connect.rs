@@ -1,4 +1,4 @@
-//! Opens connections to a host, and asks a proxy for tunnels. The caller limits the time.
+//! Opens TCP connections to a host, and asks an HTTP proxy for tunnels. The functions have no timeouts, so the caller must set one.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -37,7 +37,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 /// A response, and the task that drives its connection.
 pub type Answer = (Response<Incoming>, AbortOnDropHandle<()>);
 
-/// Asks the proxy at `url`, to which `stream` leads, for a tunnel.
+/// Asks an HTTP proxy for a tunnel to `target`. `url` is the proxy's URL, and `stream` is an open connection to the proxy.
 ///
 /// # Errors
 /// If TLS fails, or the proxy does not answer in HTTP.

@@ -1,4 +1,5 @@
-//! The HTTP proxy that the environment names. It is never printed with its credentials, and a malformed one not at all.
+//! The HTTP proxy that environment variables such as `HTTPS_PROXY` name. The proxy's URL is never printed with its credentials,
+//! and a malformed URL is not printed at all.
 
 pub mod connect;
 pub mod lookup;
@@ -9,7 +10,7 @@ use hyper::header::HeaderValue;
 use hyper_util::client::proxy::matcher::Matcher;
 use url::Url;
 
-/// The value of a proxy variable, with the exceptions of `NO_PROXY`.
+/// An HTTP proxy from an environment variable, and the hosts that `NO_PROXY` exempts from it.
 #[derive(Clone, derive_more::Debug)]
 #[debug("{}", self)]
 pub struct Proxy {
@@ -24,7 +25,8 @@ pub struct Proxy {
 pub struct MalformedProxy;
 
 impl Proxy {
-    /// The first of these variables that is set and not empty, in upper or in lower case.
+    /// Reads the proxy from the first environment variable in `names` that is set and not empty. Each name is tried in upper and
+    /// in lower case.
     pub fn find(names: &[&str], environment: &dyn Fn(&str) -> Option<String>) -> Option<Self> {
         let first = |names: &[&str]| {
             names.iter().flat_map(|name| [name.to_uppercase(), name.to_lowercase()]).find_map(|name| {
@@ -36,12 +38,14 @@ impl Proxy {
         Some(Self { variable, url: parse(value.trim()), exceptions })
     }
 
-    /// Whether `NO_PROXY` leaves a URL to the proxy. This machine itself is always reached directly.
+    /// Whether `target` must be reached through the proxy, which it must unless `NO_PROXY` exempts it. This machine itself
+    /// (`localhost`) is always reached directly.
     pub fn is_for(&self, target: &Url) -> bool {
         if matches!(target.host_str(), Some("localhost" | "127.0.0.1" | "[::1]")) {
             return false;
         }
-        // The matcher knows no ports, and does not apply `*` to IP addresses.
+        // Ports and `*` in `NO_PROXY` are handled here, because the library's `Matcher` knows no ports, and does not apply `*`
+        // to IP addresses.
         let port = format!(":{}", target.port_or_known_default().unwrap_or_default());
         let entries = self.exceptions.split([',', ' ']);
         let hosts: Vec<&str> = entries
@@ -52,10 +56,10 @@ impl Proxy {
         !hosts.contains(&"*") && uri.is_ok_and(|uri| matcher.intercept(&uri).is_some())
     }
 
-    /// The URL, which may contain a password.
+    /// The proxy's URL, which may contain a password.
     ///
     /// # Errors
-    /// If the variable holds none.
+    /// If the environment variable holds no valid proxy URL.
     pub fn url(&self) -> Result<&Url, MalformedProxy> {
         self.url.as_ref().ok_or(MalformedProxy)
     }
@@ -64,7 +68,8 @@ impl Proxy {
 fn parse(value: &str) -> Option<Url> {
     let scheme = if value.contains("://") { "" } else { "http://" };
     let url = Url::parse(&format!("{scheme}{value}")).ok()?;
-    // A `/`, `?` or `#` in a password makes the credentials look like a host and a port.
+    // Reject a URL with an `@` after its host. This happens if the password contains `/`, `?` or `#`: the parser then mistakes
+    // the credentials for a host and a port.
     let is_cut = url[url::Position::BeforePath..].contains('@');
     (matches!(url.scheme(), "http" | "https") && !is_cut).then_some(url)
 }
