@@ -41,7 +41,8 @@ pub trait ClusterController: Send + Sync + 'static {
     /// leader.
     async fn transfer_leader(&self, to: Option<NodeId>) -> Result<NodeId, ClusterError>;
 
-    /// Ends the downgrade window, and raises the cluster version as far as all members allow.
+    /// Ends the downgrade window, the time after an upgrade in which members can still return to the older release. Then raises
+    /// the cluster version as far as all members support.
     async fn finalize_upgrade(&self) -> Result<FinalizedForm, ClusterError>;
 
     /// Changes voters and members.
@@ -50,7 +51,7 @@ pub trait ClusterController: Send + Sync + 'static {
     /// The cluster as this node sees it, at once and without asking others.
     fn status(&self) -> ClusterStatus;
 
-    /// Whether this node is to become a voter, and the cluster cannot count on its vote yet.
+    /// Whether this node is meant to become a voter, but the cluster cannot count on its vote yet.
     fn awaits_vote(&self) -> bool {
         false
     }
@@ -79,7 +80,8 @@ pub trait NodeAgents: Send + Sync + 'static {
     /// [`AgentError::UnsupportedByBackend`].
     async fn diagnose(&self, max_age: Duration) -> Result<Diagnosis, AgentError>;
 
-    /// Exchanges the last report of a backup chain with all members that answer, within a second.
+    /// Exchanges the latest progress report of a backup chain (a backup and the changes since) with all members that answer.
+    /// Returns within a second.
     async fn share_chain_progress(&self) {}
 
     /// Makes all members measure their clients' load simultaneously. The result is `None` for a member that
@@ -95,9 +97,10 @@ pub trait NodeAgents: Send + Sync + 'static {
     async fn ask(&self, node_id: NodeId, request: AgentRequest) -> Result<AgentReply, AgentError>;
 }
 
-/// Reads and writes. Every member takes every call; each ends within
-/// [`aspen_model::limits::REQUEST_TIMEOUT_MS`], unless it waits for memory or deletes many keys. A compaction that waits for its history to be deleted may take
-/// the compactor's `COMPACT_WAIT_MS` more.
+/// Reads and writes keys. Any member accepts any call, whether or not it leads.
+///
+/// A call ends within [`aspen_model::limits::REQUEST_TIMEOUT_MS`], unless it waits for memory or deletes many keys. A compaction
+/// that waits until the old versions are deleted may take longer by the compactor's `COMPACT_WAIT_MS`.
 #[async_trait]
 pub trait KeyValueStore: Send + Sync + 'static {
     /// Runs a request once a quorum has it on disk.

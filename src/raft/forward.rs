@@ -1,7 +1,7 @@
 //! The requests that a member forwards to the leader, their replies, and the traits that send and serve them.
 //!
-//! The service sends the requests of reads, writes and leases through [`Forwarder`], and control calls through
-//! [`ControlPlane`]. It serves both as a [`ForwardHandler`].
+//! The service sends the requests of reads, writes and leases through [`Forwarder`]. It sends control calls, which change
+//! members, tickets, the version or the leader, through [`ControlPlane`]. It serves both kinds as a [`ForwardHandler`].
 
 pub mod read_messages;
 
@@ -29,8 +29,8 @@ pub const SMALL_WRITE_MAX_BYTES: usize = 16 * 1024;
 pub enum ForwardRequest {
     /// Commit and apply an encoded request.
     Propose(Proposal),
-    /// Confirm leadership with a quorum and name the index that a linearizable read must wait for. A follower
-    /// may add its ID and its vote, as checked after the read began, and then counts towards that quorum.
+    /// Confirm leadership with a quorum, and return the index that a linearizable read must wait for. A follower may include its
+    /// ID and its current vote, which it must have checked after the read began. The follower then counts towards the quorum.
     ReadIndex(Option<(NodeId, Vote)>),
     /// Restart the time to live of these leases.
     RenewLeases(Vec<i64>),
@@ -67,15 +67,16 @@ pub enum ForwardRequest {
     },
     /// Return the leader's view: when a majority last confirmed it, and each member's progress.
     LeaderView,
-    /// Like `RenewLeases`, from a follower that counts towards the majority as in `ReadIndex`. It needs cluster version 2.
+    /// Like `RenewLeases`, but the follower includes its ID and its vote. It then counts towards the majority that confirms the
+    /// leader, as in `ReadIndex`. It needs cluster version 2.
     RenewLeasesWithVote(Vec<i64>, (NodeId, Vote)),
-    /// Read for a member that lags. Release 0.1.1 drops the stream that carries this request, so each such
-    /// request needs a stream of its own.
+    /// Run a read on the leader, on behalf of a member that lags. A leader of release 0.1.1 drops the stream that carries this
+    /// request, so each such request needs a stream of its own.
     Read(LeaderRead),
     /// Return the leases that were not renewed in this term, and how long each has been idle. It needs cluster version 3.
     IdleLeases,
-    /// From the leader of three voters to the other two: it has flushed its log up to this entry of its own term. It needs
-    /// cluster version 3.
+    /// The leader reports that it has flushed its log up to this entry, which is of its own term. It is sent to the two other
+    /// voters of a cluster of three, so that they can commit by themselves. It needs cluster version 3.
     LeaderFlushed(LogId),
     /// Add a learner, and record that it replaces a member. It needs cluster version 4.
     AddSuccessor {
@@ -86,10 +87,11 @@ pub enum ForwardRequest {
     },
     /// Decide on a machine's request for a new node ID.
     Apply(Box<ApplyCall>),
-    /// Like `ChangeMembership`, from the leader's own reconciler. Unlike an operator's removal, it does not
-    /// bar the removed keys from joining again.
+    /// Like `ChangeMembership`, but sent by the leader's own reconciler, which changes the membership automatically. Unlike an
+    /// operator's removal, it does not bar the removed keys from joining again.
     Reconcile(MembershipChange),
-    /// End the downgrade window. The leader must support cluster version 4.
+    /// End the downgrade window, the time after an upgrade in which members can still return to the older release. The leader
+    /// must support cluster version 4.
     FinalizeUpgrade,
 }
 
@@ -134,7 +136,7 @@ pub enum ForwardReply {
     },
     /// The log index to wait for.
     ReadIndex(u64),
-    /// The time to live of each lease in seconds; 0 where it does not exist.
+    /// The time to live of each lease in seconds, or 0 for a lease that does not exist.
     LeasesRenewed(Vec<u64>),
     /// The remaining time of the lease, or `None` if it does not exist.
     LeaseTime(Option<LeaseTime>),
@@ -270,7 +272,8 @@ pub trait ForwardHandler: Send + Sync + 'static {
     /// does not lead.
     async fn handle(&self, request: ForwardRequest) -> Result<ForwardReply, ClusterError>;
 
-    /// The memory for the requests in flight from one stream of another member. Further ones stay with that member.
+    /// The most bytes of requests from one stream of another member that may be in flight on this node. Further requests wait on
+    /// the sending member.
     fn in_flight_max_bytes(&self) -> usize {
         usize::MAX
     }

@@ -18,7 +18,7 @@ use aspen_model::{
 pub use aspen_store::fuzz::Seeds;
 use aspen_store::fuzz::Store;
 
-/// Validates a write and applies it to a new seeded store, as the service would. Panics if the write corrupts
+/// Validates a write and applies it to a new store with some initial data, as the service would. Panics if the write corrupts
 /// the state.
 pub fn write(request: Request) -> Result<Reply, KvError> {
     request.validate()?;
@@ -28,7 +28,7 @@ pub fn write(request: Request) -> Result<Reply, KvError> {
     Ok(reply)
 }
 
-/// Validates a read and runs it on a new seeded store, as the service would.
+/// Validates a read and runs it on a new store with some initial data, as the service would.
 pub fn read(request: &RangeRequest) -> Result<(Revision, RangeResponse), KvError> {
     request.validate()?;
     Store::seeded().read(request)

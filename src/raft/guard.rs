@@ -1,14 +1,17 @@
-//! Drives the state machine that keeps a cluster to one history ([`aspen_membership::lineage`]).
+//! The guard keeps a node with a rolled-back or diverged data directory out of its cluster. It drives the state machine that
+//! makes these decisions ([`aspen_membership::lineage`]).
 //!
-//! The guard reads this node's log positions and Raft's metrics, passes them to the state machine with each event, and carries out
-//! the actions. The transport and the simulated network call the guard for each hello and statement, and before each of Raft's
+//! The guard reads this node's log positions and Raft's metrics, passes them to the state machine with each event, and carries
+//! out the resulting actions. The transport and the simulated network call the guard for each hello (the handshake of a
+//! connection), for each statement (a message in which a peer introduces itself outside of a hello), and before each of Raft's
 //! messages (`inbound`).
 //!
 //! # Invariants
-//! - What this node holds is read before the other node's entry is looked up, so a log that grows meanwhile shows no conflict.
+//! - The guard reads this node's own positions before it looks up a peer's entry in the log. So a log that grows meanwhile shows
+//!   no false conflict.
 //! - The state machine's lock is never held across a wait for the disk or for a peer. The compiler checks this, because the
 //!   futures must be `Send`.
-//! - An excluded node accepts no peer, and keeps its stage until it restarts.
+//! - A node that is excluded from its cluster accepts no peer, and keeps its `Stage` until it restarts.
 
 mod inbound;
 mod upkeep;
@@ -50,26 +53,28 @@ use crate::consensus::observe::{self, Metrics, Route};
 use crate::consensus::staleness::ConsensusState;
 use crate::consensus::timings::RaftTimings;
 
-/// The network as the guard against rollbacks uses it. The transport and the simulation implement it.
+/// The network operations that the guard needs. The transport and the simulation implement them.
 #[async_trait]
 pub trait Wire: Send + Sync {
     /// The members to which a connection is open.
     fn connected(&self) -> Vec<(NodeId, PublicKey)>;
 
-    /// Whether a key is a member's or a declared one.
+    /// Whether this public key belongs to a member, or is declared in this node's settings.
     fn admits(&self, key: &PublicKey) -> bool;
 
-    /// Reports this node's durable log position and vote to a member. Returns the furthest ones that it has recorded for this node.
+    /// Reports this node's durable log position and vote to a member. Returns the furthest position and vote that the member has
+    /// recorded for this node.
     async fn tell(&self, member: NodeId, boot: u64, reached: DurablePosition) -> Option<DurablePosition>;
 
-    /// Has a leader or a candidate compare this node's entries with its own.
+    /// Asks a leader or a candidate to compare its log with this node's log positions in `question`.
     async fn compare(&self, leader: NodeId, question: Question) -> Option<Reply>;
 }
 
 /// The node's open log and state, from which the guard reads the positions that it reports to peers.
 #[derive(Clone)]
 pub struct OpenedStorage {
-    /// The state, which records the incarnation of each member's data directory.
+    /// A reader of the state, which records the incarnation of each member: the ID that tells its data directory from any
+    /// earlier or later one.
     pub reader: StateReader,
     /// The durable position when this process started.
     pub found: DurablePosition,
@@ -79,13 +84,13 @@ pub struct OpenedStorage {
 
 /// What a guard is built from.
 pub struct GuardParts {
-    /// The node's identity, and what it has stored about others.
+    /// This node's identity, and what it has stored about other nodes.
     pub metadata: Metadata,
     /// The node's log and state.
     pub storage: OpenedStorage,
     /// The boot ID, a random number that identifies this process.
     pub boot: u64,
-    /// The newest cluster version that its build supports.
+    /// The newest cluster version that this node's build supports.
     pub supports: ClusterVersion,
     /// Raft, which was started with [`RaftSettings::is_guarded`](crate::consensus::start::RaftSettings::is_guarded).
     pub raft: RaftHandle,
@@ -93,13 +98,13 @@ pub struct GuardParts {
     pub consensus: Arc<ConsensusState>,
     /// Raft's timings.
     pub timings: RaftTimings,
-    /// For how long the node waits for the answers of the others.
+    /// How long this node waits for the other nodes to answer when it asks them whether it was rolled back.
     pub ask_timeout: Duration,
     /// Closes all connections of a key.
     pub disconnect: Box<dyn Fn(PublicKey) + Send + Sync>,
 }
 
-/// What the network knows about a node that introduces itself.
+/// What the network knows about a peer that sends this node an `Introduction`, which describes the peer's process and data.
 #[derive(Clone, Copy, Debug)]
 pub struct Caller {
     /// The caller's public key.
@@ -108,7 +113,7 @@ pub struct Caller {
     pub admitted: Option<NodeId>,
     /// Whether an earlier connection of the key is still open.
     pub is_connected: bool,
-    /// The caller wrote its introduction after this moment.
+    /// A moment before the caller created its introduction, so the introduction is at least this recent.
     pub began: Instant,
 }
 
@@ -121,7 +126,8 @@ pub struct Guard {
     /// Counts accepted hellos (peer handshakes). After each one, this node's log must be compared with the leader's again.
     hellos: AtomicU64,
     compared: tokio::sync::Mutex<Option<inbound::Compared>>,
-    /// Held while the proofs of rollbacks are written, so that older ones never replace newer ones.
+    /// Held while the proofs that a data directory was rolled back are written to disk, so that an older set of proofs never
+    /// overwrites a newer one.
     storing: Arc<tokio::sync::Mutex<()>>,
     ask: Notify,
 }
@@ -161,22 +167,25 @@ impl Guard {
         self.stages.borrow().0
     }
 
-    /// Why this node serves no request, if it is excluded or a member objects to it.
+    /// The reason why this node serves no requests, if it is excluded from its cluster or a member objects to its taking part.
+    /// Otherwise `None`.
     pub fn reason(&self) -> Option<String> {
         self.lock().reason(self.parts.metadata.node_id())
     }
 
-    /// What this node knows about rollbacks. The disk may not have all of it yet.
+    /// The known proofs that a node has started on a rolled-back data directory. Some of them may not be written to disk yet.
     pub fn proofs(&self) -> Proofs {
         self.lock().proofs().clone()
     }
 
-    /// Whether this node waits only because a member still hears an earlier process with its ID ([`Participation::is_taken_for_copy`]).
+    /// Whether this node is waiting to take part for only one reason: a member still receives messages from an earlier process
+    /// with this node's ID, so this process may be a copy ([`Participation::is_taken_for_copy`]).
     pub fn is_taken_for_copy(&self) -> bool {
         self.lock().is_taken_for_copy()
     }
 
-    /// The data directory, start count and boot ID last accepted from the node with this key. This node's own key gives its own.
+    /// The data directory, start count and boot ID that this node last accepted from the node with this key. For this node's own
+    /// key, it returns those of this process.
     pub fn process_of(&self, key: &PublicKey) -> Option<Process> {
         if *key == self.parts.metadata.public_key() {
             Some(process(&self.parts))
@@ -190,7 +199,8 @@ impl Guard {
         &self.parts.consensus
     }
 
-    /// The position of the last entry that this node knows to be committed. It lacks the hash if the disk is slow.
+    /// The log ID and the history hash of the last entry that this node knows to be committed. The hash is left out if the disk
+    /// is too slow to read it in time.
     pub async fn committed(&self) -> Option<Position> {
         let committed = self
             .history
@@ -203,17 +213,19 @@ impl Guard {
         )
     }
 
-    /// The log ID and hash to send with a request for a new node ID: those of the committed entry, or of a diverged node's last entry.
+    /// The log ID and the history hash to send with a request for a new node ID. They are those of this node's last committed
+    /// entry, or of its very last entry if its history has diverged from the cluster's.
     ///
     /// # Errors
-    /// The log cannot be read. Without the hash, a leader could take another history for its own.
+    /// The log cannot be read. The hash is required, because without it a leader could mistake a different history for its own.
     pub async fn position_for(&self, held: Held) -> io::Result<Option<Position>> {
         let entry = if held == held.diverged() { self.own().end } else { held.committed };
         let Some(entry) = entry else { return Ok(None) };
         self.history.position(entry).await.map(Some)
     }
 
-    /// Stores that this node is no longer diverged. It stays excluded until it starts again.
+    /// Removes the stored record that this node's history has diverged from the cluster's. The node stays excluded from the
+    /// cluster until it restarts.
     ///
     /// # Errors
     /// The metadata could not be written.
@@ -231,7 +243,8 @@ impl Guard {
         self.step(Event::Copy).await;
     }
 
-    /// Builds this node's introduction. If it answers another node's introduction, `response` is the result of checking that one.
+    /// Builds this node's introduction, which describes its process and data to a peer. If it answers a peer's introduction,
+    /// `response` is the result of checking the peer's introduction.
     pub fn introduce(&self, response: Option<Response>) -> BoxFuture<'_, Introduction> {
         Box::pin(async move {
             let committed = self.committed().await;
@@ -240,7 +253,8 @@ impl Guard {
         })
     }
 
-    /// Checks the introduction of a member, or of a machine that the settings name.
+    /// Checks the introduction in which a peer describes its process and data. The peer is a member, or a machine that the
+    /// settings list. Returns whether the peer is accepted, and the response to send to it.
     pub fn meet<'a>(
         &'a self,
         caller: Caller,
@@ -265,7 +279,7 @@ impl Guard {
         })
     }
 
-    /// [`Self::meet`] for a hello, after which a connection carries Raft's messages.
+    /// Like [`Self::meet`], for the introduction in a hello: the handshake after which a connection carries Raft's messages.
     ///
     /// # Errors
     /// The reason why the connection is refused.
@@ -279,13 +293,13 @@ impl Guard {
         Ok(response)
     }
 
-    /// Whether the last accepted hello of a key is still valid. A new proof of a rollback closes only open connections, and so
-    /// misses a connection that was still being set up.
+    /// Whether the peer with this key, whose last hello was accepted, is still accepted. A connection that was being set up must
+    /// check this, because a new proof that the peer was rolled back closes only the connections that are already open.
     pub fn still_accepts(&self, key: &PublicKey) -> bool {
         self.lock().still_accepts(key)
     }
 
-    /// Notes that the machine of a node has answered for another cluster.
+    /// Records that the node with this key has answered as a member of a different cluster, `cluster_id`.
     pub async fn note_foreign(&self, key: PublicKey, node_id: NodeId, cluster_id: ClusterId) {
         self.step(Event::Foreign(key, node_id, cluster_id)).await;
     }
@@ -303,7 +317,7 @@ impl Guard {
         }
     }
 
-    /// Notes that a round of introductions has ended: each called node has answered or timed out.
+    /// Records that this node has finished a round of introducing itself to the other nodes: each of them has answered or timed out.
     pub async fn has_asked(&self) {
         self.step(Event::Asked).await;
     }
@@ -313,7 +327,8 @@ impl Guard {
         self.lock().asks_all()
     }
 
-    /// Whether this node must exchange introductions with this member even if it is connected, as after a start or a new rollback.
+    /// Whether this node must exchange introductions with a member although the two are already connected. That is the case
+    /// after this node has started, or has learned of a new rollback.
     pub fn is_untold(&self, key: &PublicKey) -> bool {
         let machine = self.lock();
         machine.asks_all() || machine.is_untold(key)
@@ -329,7 +344,8 @@ impl Guard {
         self.ask.notified().await;
     }
 
-    /// Sets the stage of the check whether a recovery has replaced this node's cluster. Returns the previous stage.
+    /// Records the progress of the check for whether a recovery (`aspen-node recover`) has replaced this node's cluster with a
+    /// new one. Returns the previous stage.
     pub fn set_recovery(&self, mut stage: recovery::watch::Stage) -> recovery::watch::Stage {
         self.stages.send_if_modified(|(_, recovery)| {
             std::mem::swap(recovery, &mut stage);
@@ -338,7 +354,7 @@ impl Guard {
         stage
     }
 
-    /// Whether a recovery has replaced this node's cluster.
+    /// Whether this node has stopped serving, because a recovery (`aspen-node recover`) has replaced its cluster with a new one.
     pub fn is_replaced(&self) -> bool {
         self.stages.borrow().1 == recovery::watch::Stage::Stopped
     }
@@ -370,8 +386,8 @@ impl Guard {
             };
         let recorded = reader.admitted().unwrap_or_default();
         let known = recorded.iter().find(|(id, known)| (*id, known.public_key) == (other.node_id, key));
-        // Until the state records a member, the incarnations come from the bootstrap agreement, unless the peer is of another
-        // cluster.
+        // Find the incarnation (the ID of the data directory) that the peer should have. While the state records no members yet,
+        // take it from what the initial members agreed on at bootstrap, unless the peer is of another cluster.
         let founding = metadata.founding().filter(|founding| {
             recorded.is_empty() && other.cluster_id.is_none_or(|theirs| theirs == founding.cluster_id)
         });
@@ -397,7 +413,8 @@ impl Guard {
         }
     }
 
-    /// Awaits a disk read for a hello, or returns `None` after a quarter of `ask_timeout`, so that a node with a slow disk can connect.
+    /// Awaits a disk read that a hello (peer handshake) needs. Gives up and returns `None` after a quarter of `ask_timeout`, so
+    /// that a node with a slow disk can still connect.
     async fn in_time<T>(&self, read: impl Future<Output = io::Result<T>>) -> Option<io::Result<T>> {
         tokio::time::timeout(self.parts.ask_timeout / 4, read).await.ok()
     }
@@ -422,7 +439,8 @@ impl Guard {
             self.stages.send_if_modified(|(before, _)| std::mem::replace(before, stage) != stage);
             actions
         };
-        // The caller may give up while the disk is slow, and the connections must close all the same.
+        // Close connections first, before any action that waits for the disk. The caller may drop this future during that wait,
+        // and the connections must be closed even then.
         actions.iter().for_each(|action| {
             if let Action::Disconnect(key) = action {
                 (self.parts.disconnect)(*key);
@@ -432,8 +450,8 @@ impl Guard {
         for action in actions {
             match action {
                 Action::Store if self.stage().is_excluded() => drop(self.store().await),
-                // The write is not awaited: even if this node's disk fails, it must send the proof of a rollback to the other node,
-                // which stores it too.
+                // Do not wait for the write. Even if this node's disk fails, this node must send the proof of a rollback to the
+                // peer, which stores the proof too.
                 Action::Store => drop(self.store()),
                 Action::Disconnect(_) => {}
                 Action::Ask => self.ask_now(),
@@ -449,7 +467,8 @@ impl Guard {
         answer
     }
 
-    /// Writes the proofs in a task that outlasts its caller. If the write fails, the proofs still apply, and `upkeep` retries it.
+    /// Writes the proofs of rollbacks to disk, in a task that continues if the caller is dropped. If the write fails, the proofs
+    /// still apply, and the module `upkeep` retries it.
     fn store(&self) -> JoinHandle<()> {
         let storing = self.storing.clone();
         let machine = self.machine.clone();

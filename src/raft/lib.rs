@@ -1,6 +1,6 @@
-//! Consensus by openraft, and the guard that keeps rolled-back disks from voting.
+//! Raft consensus, built on openraft, and the guard that keeps a node with a rolled-back data directory from voting.
 //!
-//! It must never import the network: `node` injects one.
+//! This crate must never import the network code: the crate `node` passes a network in.
 
 pub mod backend;
 pub mod clock_offset;

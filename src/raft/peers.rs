@@ -19,7 +19,8 @@ pub enum PriorKnowledge {
     Known,
 }
 
-/// The other nodes, as the network knows them. The defaults are those of a network that admits every node.
+/// The network's knowledge of the other nodes, and its control over which of them may connect. The default methods behave like a
+/// network that admits every node.
 #[async_trait]
 pub trait Peers: Send + Sync + 'static {
     /// Admits connections from a node, and checks that it answers with the expected identity. A node that was
@@ -32,7 +33,8 @@ pub trait Peers: Send + Sync + 'static {
     /// Stops admitting a node that was introduced, unless it has become a member.
     fn forget(&self, peer: &Peer);
 
-    /// Forgets the declared peers that match a newly admitted node in ID or in key, but not in both.
+    /// Forgets each peer from the settings that conflicts with a newly admitted node: it has the same ID but another key, or the
+    /// same key but another ID.
     fn forget_conflicting(&self, _peer: &Peer) {}
 
     /// Connects to a member, unless a connection is open already. Returns whether the member was reached and
@@ -62,12 +64,14 @@ pub trait Peers: Send + Sync + 'static {
         self.guard()?.reason()
     }
 
-    /// Any cause other than a refusal for which this node reaches no peer, with advice for the operator.
+    /// Why this node reaches no peer, with advice for the operator, if a cause is known. Refusals by other members are not
+    /// reported here, but by `refusal`.
     fn isolation_cause(&self) -> Option<String> {
         None
     }
 
-    /// The process that the node with this key described in its last hello, if this node has received one.
+    /// The data directory, start count and boot ID that the node with this key reported in its last hello (connection
+    /// handshake), if this node has received one.
     fn process_of(&self, key: &PublicKey) -> Option<Process> {
         self.guard()?.process_of(key)
     }

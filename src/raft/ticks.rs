@@ -1,7 +1,7 @@
-//! Timers for periodic checks, which fire together.
+//! Timers for periodic checks, aligned so that they fire together.
 //!
-//! A node has dozens of such checks, and waking its thread costs more than most of them. Their deadlines are therefore
-//! multiples of their periods from one moment. Timeouts and backoffs must not use these timers, which may fire early.
+//! A node has dozens of such checks, and waking a thread costs more than most of them do. So each timer fires at multiples of
+//! its period, counted from one common moment. Timeouts and backoffs must not use these timers, which may fire early.
 
 use std::sync::OnceLock;
 use std::time::Duration;

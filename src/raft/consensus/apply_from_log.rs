@@ -26,8 +26,8 @@ use openraft::alias::SnapshotOf;
 use openraft::storage::{EntryResponder, RaftLogReader, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
 
-/// The largest average request size at which a batch of entries keeps its requests instead of getting
-/// placeholders. The entries that openraft reads ahead then take 2 MiB.
+/// The largest average request size at which a batch of log entries is given to openraft with its requests, and not as
+/// placeholders. At this size, the 1,024 entries that openraft reads ahead take 2 MiB.
 const KEPT_AVERAGE_MAX_BYTES: usize = 2 * 1024;
 
 /// A log reader that leaves large requests out of the entries that openraft is about to apply.
@@ -63,7 +63,8 @@ impl<R: RaftLogReader<TypeConfig>> RaftLogReader<TypeConfig> for Placeholders<R>
             }
             let mut entries = read_committed(log, next..end).await?;
             let bytes: usize = entries.iter().filter_map(request_bytes).sum();
-            // A batch keeps all of its requests or none, because they may share one buffer.
+            // Replace either all requests of a batch with placeholders, or none. The requests may share one buffer, which a
+            // single kept request would keep in memory.
             if next > start || bytes > entries.len() * KEPT_AVERAGE_MAX_BYTES {
                 for entry in entries.iter_mut().filter(|entry| request_bytes(entry).is_some()) {
                     entry.payload = EntryPayload::Normal(Proposal(Bytes::new()));
@@ -75,8 +76,9 @@ impl<R: RaftLogReader<TypeConfig>> RaftLogReader<TypeConfig> for Placeholders<R>
         reads.try_flatten()
     }
 
-    /// openraft reads several entries through this method only while it starts: to apply them again, and to find memberships. It asks
-    /// for 64 at a time, whatever their size, and all of them are in the log.
+    /// Reads a single entry unchanged, and a longer range with placeholders for large requests. openraft reads several entries
+    /// through this method only while it starts: to apply them again, and to find memberships. It then asks for 64 entries at a
+    /// time, whatever their size, and never for an entry that the log lacks.
     async fn try_get_log_entries<RB>(&mut self, range: RB) -> io::Result<Vec<Entry>>
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
@@ -108,7 +110,7 @@ impl<R: RaftLogReader<TypeConfig>> LimitedRead for R {
     }
 }
 
-/// The state machine as openraft drives it. It reads the entry of each placeholder from the log.
+/// Wraps the state machine for openraft. Before an entry is applied, it replaces a placeholder with the real entry from the log.
 pub struct ApplyFromLog {
     state: StateMachine,
     log: Box<dyn LimitedRead>,

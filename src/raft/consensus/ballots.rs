@@ -1,4 +1,4 @@
-//! How the voters answered this node's campaign, so that the log can name the cause of a failed election.
+//! Records how the voters answered this node's campaign, so that a log message can name the cause of a failed election.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use aspen_store::types::{TypeConfig, Vote};
 use openraft::raft::{VoteRequest, VoteResponse};
 use tokio::time::Instant;
 
-/// The least time between two warnings. A cause that stays the same is not repeated.
+/// The least time between two warnings about failed elections. A warning is not repeated while its cause stays the same.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The last answer of each voter since this node last had a leader.
@@ -65,8 +65,9 @@ impl Ballots {
         }
     }
 
-    /// Returns the voters' answers for a warning, if the campaign has lasted for `after`, the answers have
-    /// changed since the last warning, and that warning is old enough.
+    /// Returns the text for a warning about a failing campaign, which lists the voters' answers. Returns `None` unless the
+    /// campaign has lasted for `after`, the answers differ from those in the last warning, and `WARNING_INTERVAL` has passed
+    /// since that warning.
     pub(super) fn lasting_failure(
         &mut self,
         after: Duration,

@@ -1,11 +1,13 @@
-//! The leader's view as heartbeats carry it, so that an idle follower need not poll for it.
+//! The leader's view, which heartbeats carry so that an idle follower need not poll for it. The view says when a majority last
+//! confirmed the leader, and how far each member has replicated.
 //!
-//! A follower cannot know for how long a heartbeat was delayed. So the leader gives all ages in the view
-//! relative to the moment at which it received the previous reply on that stream. The follower counts them
-//! back from a moment before it sent that reply.
+//! A follower cannot know for how long a heartbeat was delayed. So the leader sends each time in the view as an age, measured at
+//! the moment when it received the follower's previous reply on that stream. The follower subtracts these ages from a moment
+//! before it sent that reply.
 //!
 //! # Invariants
-//! No delay of a heartbeat or an answer makes a state look younger. The first heartbeat of a stream carries no view.
+//! No delay of a heartbeat or a reply makes a follower's state look more recent than it is. The first heartbeat of a stream
+//! carries no view.
 
 use std::time::{Duration, Instant};
 
@@ -19,7 +21,7 @@ pub struct OwnView {
     pub taken_at: Instant,
     /// When a majority last confirmed the leader.
     pub confirmed_at: Instant,
-    /// The last index that any member may have applied at that confirmation.
+    /// The highest log index that any member may have applied at `confirmed_at`.
     pub visible_index: u64,
     pub members: Vec<MemberProgress>,
 }

@@ -1,8 +1,8 @@
-//! Finds the members that are catching up with the leader, so that the leader keeps its log for them.
+//! Finds the members that are catching up with the leader, so that the leader does not purge the log entries that they need.
 //!
-//! A member is catching up from the moment at which it answers and lacks entries that the leader's snapshot
-//! covers, until it has all entries that the leader had applied at the previous check. It keeps that status
-//! during an outage, because its transfer continues afterwards.
+//! A member starts to count as catching up when it answers the leader and lacks entries that the leader's snapshot covers. It
+//! stops counting when it has all entries that the leader had applied at the previous check. It still counts during an outage,
+//! because the transfer to it continues afterwards.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -29,7 +29,7 @@ pub(super) struct CatchingUp {
 }
 
 impl CatchingUp {
-    /// Checks all members, and returns one that is catching up.
+    /// Updates the set of members that are catching up, and returns any one of them.
     pub(super) fn check(&mut self, metrics: &Metrics) -> Option<NodeId> {
         let answers =
             |id, within_ms| observe::has_answered_within(metrics, id, Duration::from_millis(within_ms));

@@ -1,13 +1,12 @@
-//! Stops the heartbeats of a leader that no majority of the voters answers.
+//! Stops the heartbeats of a leader that gets no answers from a majority of the voters.
 //!
-//! A node that still hears such a leader never stands for election, although it may reach a majority itself.
-//! openraft's own setting for this, `quorum_loss_probe_interval`, counts one election timeout from the moment
-//! at which the last answered request was sent. A single slow write on the disks of a majority would then
-//! depose the leader.
+//! A follower that still hears such a leader never starts an election, even if that follower could reach a majority. openraft
+//! has its own setting for this, `quorum_loss_probe_interval`, but it allows only one election timeout from the sending of the
+//! last answered request. A single slow write on the disks of a majority would then depose the leader.
 //!
 //! # Invariants
-//! A leader that a majority answers within `quorum_timeout` never stops its heartbeats. After that timeout,
-//! it alternately pauses and sends them, each for `SILENCE_ELECTION_TIMEOUTS`.
+//! A leader that a majority answers within `quorum_timeout` never stops its heartbeats. After that timeout, it alternately
+//! pauses and sends them, each for `SILENCE_ELECTION_TIMEOUTS`.
 
 use std::time::Duration;
 
@@ -38,7 +37,7 @@ pub struct CheckQuorum {
 }
 
 impl CheckQuorum {
-    /// Whether the node sends a heartbeat now, if it leads. It must be called once in a heartbeat interval.
+    /// Whether this node, if it leads, should send a heartbeat now. It must be called once per heartbeat interval.
     pub fn allows_heartbeat(
         &mut self,
         raft: &RaftHandle,

@@ -1,8 +1,12 @@
-//! What Aspen adds to each network that Raft uses.
+//! Wraps the network that Raft uses, to add Aspen's own checks and optimizations.
 //!
-//! It times the answers for [`QuorumClock`], sends commit notifications together with entries, answers a
-//! probe locally if a vote has shown where the voter's log ends, waits for slow votes, checks the followers'
-//! replies, and writes a snapshot when a member needs one.
+//! The wrapper:
+//! - records for [`QuorumClock`] when each voter answers
+//! - merges commit notifications with the next entries
+//! - answers a new leader's first append (a probe) locally, if the voter's vote has shown where its log ends
+//! - keeps waiting for votes that a slow disk delays
+//! - checks the followers' replies
+//! - writes a snapshot when a member needs one
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -73,7 +77,7 @@ impl<N> CheckedNetwork<N> {
         }
     }
 
-    /// Lets the check of replies read the metrics of the Raft that uses this network.
+    /// Gives the checks of the followers' replies access to the metrics of `raft`, the Raft that uses this network.
     pub(super) fn observe(&self, raft: &RaftHandle) {
         self.followers.metrics.get_or_init(|| raft.metrics());
     }
@@ -121,13 +125,15 @@ pub(crate) struct CheckedClient<C> {
     client: C,
     target: NodeId,
     clock: Arc<QuorumClock>,
-    /// Set only for a client that replicates the log, because heartbeats must not be held back.
+    /// Releases the commit notifications that this client holds back. It is set only for a client that replicates the log,
+    /// because a client for heartbeats must hold nothing back.
     notifier: Option<Arc<CommitNotify>>,
     elections: Arc<Elections>,
     check: ReplyCheck,
     log: VoterLog,
     reader: StateReader,
-    /// The writing of a snapshot, which goes on during its transfer. If it fails, the next attempt reports that and pauses.
+    /// The future that writes a snapshot file for this peer. The writing continues while the file is transferred. If it fails,
+    /// the next attempt to send a snapshot reports the failure and pauses.
     writing: Option<Shared<BoxFuture<'static, ()>>>,
 }
 
@@ -165,7 +171,7 @@ impl<C: NetStreamAppend<TypeConfig>> NetStreamAppend<TypeConfig> for CheckedClie
                 return Ok(futures::stream::iter([Ok(Err(conflict))]).boxed());
             }
             if self.notifier.is_none() {
-                // A heartbeat names the last entry that the follower has acknowledged.
+                // This client sends only heartbeats. A heartbeat's `prev_log_id` is the last entry that the follower has acknowledged.
                 self.check.note_matched(first.prev_log_id);
             }
             let requests = futures::stream::iter([first]).chain(input).inspect(move |request| {
@@ -207,7 +213,8 @@ impl<C: NetVote<TypeConfig>> NetVote<TypeConfig> for CheckedClient<C> {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         self.elections.with_ballots(|ballots| ballots.note_request(self.target, &rpc));
-        // A voter answers after its sync. Asking again is harmless, and also replaces a request that was lost.
+        // A voter answers only after it has synced its vote, which may take longer than one request's timeout. So repeat a
+        // request that has timed out. That is harmless, and also replaces a request that was lost.
         let deadline = Instant::now() + option.hard_ttl() + VOTE_SYNC_TIMEOUT;
         let is_awaited = || Instant::now() < deadline && self.elections.awaits(&rpc.vote);
         let response = loop {

@@ -17,7 +17,8 @@ use tokio::sync::Notify;
 /// commit.
 pub const NOTIFICATION_DELAY: Duration = Duration::from_millis(1);
 
-/// Signals the leader's replication streams to send the commit notifications that they delay to merge with the next entries.
+/// Tells the leader's replication streams to stop holding back their commit notifications. A stream otherwise delays a
+/// notification briefly, in order to merge it with the next entries.
 #[derive(Debug, Default)]
 pub struct CommitNotify {
     release: Notify,

@@ -1,8 +1,8 @@
-//! Gives an election the time that its syncs take, and ends a leadership transfer that has failed.
+//! Keeps new elections from interrupting one that waits for slow disks. Also ends a leadership transfer that has failed.
 //!
-//! An election takes three syncs in a row before the first heartbeat, and openraft's timers would start the
-//! next one meanwhile. So a node that has saved a vote neither requests nor grants a pre-vote for a multiple
-//! of the time that the save took. On a fast disk that pause ends long before any timer fires.
+//! An election needs three disk syncs in a row before the winner's first heartbeat. On slow disks, openraft's timers would start
+//! the next election meanwhile. So after a node has saved a vote, it neither requests nor grants a pre-vote for a multiple of
+//! the time that the save took. On a fast disk that pause ends long before any timer fires.
 //!
 //! # Invariants
 //! Only openraft counts votes. Nothing here can elect a node.
@@ -21,14 +21,14 @@ use super::ballots::Ballots;
 use super::timings::{RaftTimings, SYNC_TOLERATED};
 use crate::RaftHandle;
 
-/// Syncs that may follow the sync of this node's vote: two on another voter whose disk is busy, and then the
-/// winner's.
+/// How many more syncs an election may need after this node has synced its vote: two on another voter whose disk is busy, and
+/// then one on the winner.
 const SYNCS_AFTER_VOTE_COUNT: u32 = 3;
 
 /// An ID that no member has. A vote for this ID ranks below the vote for any real candidate of the same term.
 const NO_CANDIDATE: NodeId = NodeId(0);
 
-/// This node's part in the current election or transfer.
+/// Tracks the election or the leadership transfer in which this node currently takes part.
 #[derive(Debug, Default)]
 pub struct Elections(Mutex<State>);
 
@@ -104,7 +104,8 @@ impl Elections {
         }
     }
 
-    /// Whether a pre-vote of this node would compete with the target of its own transfer, which may still be syncing its vote.
+    /// Whether a pre-vote of this node would compete with the node to which it is transferring the leadership. That node may
+    /// still be syncing its vote for the same term.
     pub(super) fn competes_with_transfer(&self, pre_vote: &Vote) -> bool {
         let term =
             self.lock().transfer.as_ref().map(|(transfer, _)| transfer.from_leader().leader_id().term + 1);
@@ -129,7 +130,8 @@ impl Elections {
             last_log_id: transfer.last_log_id().copied(),
             leadership_transfer_from: Some(*transfer.from_leader()),
         };
-        // Raft refuses this if the transfer has led to an election.
+        // Step down by granting a vote for a nonexistent candidate in the next term. Raft refuses that vote if the transfer has
+        // already led to an election.
         if raft.vote(step_down).await.is_ok_and(|response| response.vote_granted) {
             tracing::warn!(
                 "node {} did not take over the leadership within {timeout_ms} ms: this node steps down for a new election",

@@ -27,7 +27,8 @@ use crate::RaftHandle;
 /// With this many voters, the leader and any one follower are a majority.
 const VOTER_COUNT: usize = 3;
 
-/// The size of unapplied writes above which the leader stops reporting its flushes to followers, because reads would wait for them all.
+/// The leader stops reporting its flushes to followers while its proposed but unapplied writes exceed this size. Reads must wait
+/// for every reported entry, and so would wait for that whole backlog.
 const BACKLOG_MAX_BYTES: usize = 512 * 1024;
 
 /// The last entry that this leader has reported to its followers as flushed, which they may therefore commit by themselves.
@@ -85,8 +86,8 @@ pub fn is_possible(membership: &StoredMembership) -> bool {
     matches!(&membership.membership().get_joint_config()[..], [voters] if voters.len() == VOTER_COUNT)
 }
 
-/// Returns the entry that this leader may report to its followers as flushed, and the voters to notify. `state` must be
-/// newer than the flush, so that its membership is not older than the entry.
+/// Returns the entry that this leader may report to its followers as flushed, and the voters to notify. `state` must have been
+/// read after `flush`, so that the membership in `state` is at least as new as the flushed entry.
 pub fn announcement(
     state: &RaftState<TypeConfig>,
     flush: &FlushPoint<TypeConfig>,
@@ -112,7 +113,7 @@ pub fn announcement(
     (is_settled && is_possible(membership) && leader_votes).then_some((flushed, others))
 }
 
-/// The last flushed entry, if it was proposed by the leader under whose vote it was flushed.
+/// The last flushed entry, but only if the leader in `flush.vote` proposed it. An entry of an earlier leader gives `None`.
 fn own_entry(flush: &FlushPoint<TypeConfig>) -> Option<LogId> {
     flush.last_log_id.filter(|last| flush.vote == vote_of(*last))
 }
@@ -160,7 +161,7 @@ pub async fn follow(raft: RaftHandle, mut announcements: mpsc::Receiver<LogId>) 
                 leader_commit: committed,
                 entries: Vec::new(),
             };
-            // If Raft has stopped, its actor reports that.
+            // An error is ignored. It means that Raft has stopped, which the Raft actor reports.
             raft.append_entries(request).await.ok();
         }
     }

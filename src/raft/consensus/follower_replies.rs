@@ -1,7 +1,8 @@
 //! Checks the replies of followers before openraft sees them.
 //!
-//! openraft asserts that a reply fits its request, and that no follower loses what it has acknowledged. A reply that
-//! breaks this becomes a network error here. The leader continues without that follower, and does not refill its log.
+//! openraft panics if a reply does not fit its request, or if a follower has lost entries that it has acknowledged. This module
+//! turns such a reply into a network error. The leader then continues without that follower, and does not send it the lost
+//! entries again.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
@@ -84,8 +85,8 @@ pub(super) struct ReplyCheck {
     followers: Arc<Followers>,
     node_id: NodeId,
     acknowledged: Option<LogId>,
-    /// The number of snapshots that were sent before this client was created. They are ignored, because they
-    /// may have gone to an earlier node with the same ID.
+    /// The number of snapshots that were sent to this node ID before this client was created. The check ignores those snapshots,
+    /// because they may have gone to an earlier node with the same ID.
     earlier_snapshots_count: u64,
 }
 
@@ -127,8 +128,9 @@ impl ReplyCheck {
         Ok(())
     }
 
-    /// openraft's record of the follower's progress, as its metrics last showed it. When the follower's address changes, openraft
-    /// keeps that record, but replaces the client and so this check.
+    /// The last entry that the follower has acknowledged according to openraft's metrics, if this node still has `vote`. This
+    /// check's own record is not enough: when the follower's address changes, openraft keeps its record, but creates a new
+    /// client with a new `ReplyCheck`.
     fn recorded_under(&self, vote: &Vote) -> Option<LogId> {
         let metrics = self.followers.metrics.get()?.borrow_watched();
         *metrics.replication.as_ref().filter(|_| metrics.vote == *vote)?.get(&self.node_id)?
@@ -145,7 +147,8 @@ impl ReplyCheck {
     /// Logs a bad reply, and returns the error that openraft gets instead.
     pub(super) fn reject(&self, reply: BadReply) -> Unreachable<TypeConfig> {
         let node_id = self.node_id;
-        // This node may have been elected again since it sent the request.
+        // A higher vote for this node itself is not logged as an error: this node may have been elected again since it sent the
+        // request.
         if reply == BadReply::OwnVote {
             return Unreachable::new(&reply);
         }

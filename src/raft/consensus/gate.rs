@@ -17,12 +17,14 @@ pub enum Fitness {
     Unfit,
 }
 
-/// Lets this node campaign only while it is fit to lead, and the checks for a rolled-back data directory let it take part
-/// (`Stage::Member`). Without a [`Guard`](crate::guard::Guard), only the fitness counts.
+/// Turns this node's elections on or off. The node may campaign only if it is fit to lead, and the checks for a rolled-back data
+/// directory have admitted it (`Stage::Member`). Without a [`Guard`](crate::guard::Guard), which runs those checks, only the
+/// fitness counts.
 #[derive(Debug)]
 pub struct ElectionGate {
     state: Mutex<(Stage, Fitness)>,
-    /// A copy of `Stage::is_excluded`, so that each request can read it without the lock.
+    /// Whether this node is excluded from its cluster. It is a copy of `Stage::is_excluded`, so that each request can read it
+    /// without the lock.
     is_excluded: AtomicBool,
 }
 

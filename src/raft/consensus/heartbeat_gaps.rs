@@ -1,8 +1,9 @@
-//! The longest recent gap between two messages of the leader, which round trips, jitter and loss all lengthen.
+//! Tracks the longest recent gap between two messages from the leader. Long round trips, jitter and packet loss all lengthen that gap.
 
 use std::time::{Duration, Instant};
 
-/// The least length of a window in which the longest gap between the leader's messages is recorded. The last two windows count.
+/// The minimum length of a measuring window. Each window records its longest gap between the leader's messages, and only the
+/// current and the previous window are kept.
 const WINDOW: Duration = Duration::from_secs(30);
 
 /// The longest gaps of the current window and of the one before.

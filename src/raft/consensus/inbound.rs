@@ -1,14 +1,14 @@
-//! Passes the requests of leaders and candidates to Raft, so that a slow disk on this node does not depose
-//! the leader.
+//! Passes the requests of leaders and candidates to Raft, in such a way that a slow disk on this node does not depose the leader.
 //!
-//! While openraft installs a snapshot, its replies to heartbeats wait until the installation ends. The
-//! follower would look dead, so those heartbeats are answered here.
+//! While openraft installs a snapshot, it answers no heartbeats until the installation ends. The follower would look dead, so
+//! this module answers those heartbeats itself.
 //!
 //! # Invariants
-//! - Such an answer acknowledges only entries that are flushed under the leader's vote, and Raft still had that vote
-//!   after the heartbeat arrived.
+//! - This module's answer to a heartbeat acknowledges only entries that are flushed under the leader's vote. It is sent only if
+//!   Raft still had that vote after the heartbeat arrived.
 //! - A follower whose log is stalled accepts no heartbeat, because it cannot be part of a quorum. openraft alone would accept them.
-//! - While Raft waits for its disk, about one request with entries waits for Raft. The others stay with the leader.
+//! - While Raft waits for its disk, only about one request with entries is queued on this node. Further requests are not read,
+//!   and so stay with the leader.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -31,7 +31,8 @@ use crate::RaftHandle;
 /// cheaper.
 const OWN_ANSWER_WAIT: Duration = Duration::from_millis(20);
 
-/// Bytes of requests after which a stream is not read until Raft has taken them. openraft alone would queue 64 requests of any size.
+/// After this many bytes of requests, a leader's stream is not read any further until Raft has taken those requests from its
+/// queue. openraft alone would queue 64 requests of any size.
 const READ_AHEAD_MAX_BYTES: usize = 256 * 1024;
 
 /// Committed entries that may wait to be applied before a follower stops reading appends. A leader's own limit is lower, so this one is
@@ -55,7 +56,8 @@ pub async fn pre_vote(
     Ok(response)
 }
 
-/// Answers a leader's stream of requests in order, up to the first refusal. The stream ends at a heartbeat if the log is stalled.
+/// Answers a leader's stream of append requests in order, and ends after the first refusal. If this node's log is stalled, the
+/// stream also ends at the next heartbeat, which gets no answer.
 pub fn appends(
     raft: RaftHandle,
     consensus: Arc<ConsensusState>,
@@ -67,7 +69,8 @@ pub fn appends(
         let (raft, disk, mut requests) = state?;
         let request = requests.next().await?;
         if !request.entries.is_empty() {
-            // This stream replicates the log, so the rest of it is pipelined.
+            // A request with entries shows that this stream replicates the log and is not for heartbeats. Pipeline this request
+            // and all later ones.
             let rest = raft.stream_append(paced(raft.clone(), stream::iter([request]).chain(requests)));
             return Some((rest.boxed().left_stream(), None));
         }
@@ -86,12 +89,15 @@ fn paced(
     raft: RaftHandle,
     requests: impl Stream<Item = Request> + Unpin + Send,
 ) -> impl Stream<Item = Request> + Send {
-    // The first request waits too, because those of a stream that the leader has given up may still be queued.
+    // Start the count at its limit, so that even the first request waits for Raft. Raft's queue may still hold requests from an
+    // earlier stream that the leader has abandoned.
     stream::unfold(
         (raft, requests, READ_AHEAD_MAX_BYTES),
         |(raft, mut requests, mut queued_bytes)| async move {
             if queued_bytes >= READ_AHEAD_MAX_BYTES {
-                // Raft takes its messages in order, and none while its log's queue is full. If it has stopped, the answers say so.
+                // This empty call returns once Raft has taken all earlier requests: Raft takes its messages in order, and takes
+                // none while its log's queue is full. An error is ignored, because the answers to the requests report that Raft
+                // has stopped.
                 raft.with_raft_state(|_| ()).await.ok();
                 queued_bytes = 0;
             }
@@ -106,7 +112,8 @@ fn paced(
     )
 }
 
-/// Whether few entries wait to be applied. Only committed ones count, because the others may need further appends to be committed.
+/// Whether fewer than `UNAPPLIED_MAX_ENTRIES` committed entries wait to be applied. Uncommitted entries do not count, because
+/// the follower may have to read further appends before they can be committed.
 fn keeps_up(metrics: &Metrics) -> bool {
     metrics.local_committed.next_index() < metrics.last_applied.next_index() + UNAPPLIED_MAX_ENTRIES
 }

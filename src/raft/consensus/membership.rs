@@ -1,12 +1,12 @@
-//! Operations on the membership, on the leader itself.
+//! Changes the cluster's membership. These functions run on the leader itself.
 //!
 //! # Invariants
-//! - A node becomes a voter only if its log has all entries that the leader had a few seconds ago. So a
-//!   mistyped address never counts towards a quorum.
-//! - A change of the voters passes through a joint membership, so it needs a majority of the old voters and one of the new.
+//! - A node becomes a voter only if its log has all entries that the leader had a few seconds ago. So a node that was added with
+//!   a mistyped address never counts towards a quorum.
+//! - A change of the voters passes through a joint membership, so it needs a majority of the old voters and a majority of the
+//!   new voters.
 //! - Only a committed membership is reported as the result of a change.
-//! - The last voter is never removed. A change that would leave no responsive majority is refused, unless it
-//!   is forced.
+//! - The last voter is never removed. A change that would leave no responsive majority is refused, unless it is forced.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -23,8 +23,8 @@ use openraft::{ChangeMembers, EntryPayload, Membership, ServerState};
 use super::observe::{self, Metrics};
 use crate::RaftHandle;
 
-/// Time for a new member to catch up with the log. It is shorter than the time for the whole change, so that
-/// the error names this reason.
+/// Time for a new member to catch up with the log. It is shorter than the timeout of the whole membership change, so that the
+/// caller gets an error about catching up, and not a general timeout.
 const CATCH_UP_TIMEOUT_MS: u64 = 20_000;
 
 /// Time for a new leader to commit its first entry, which takes a sync on the disks of a majority.
@@ -73,7 +73,7 @@ pub async fn add_learner(raft: &RaftHandle, peer: Peer) -> Result<MembershipChan
     }
     let node_id = peer.node_id;
     let changed = await_change(raft.add_learner(node_id, peer.info, false)).await?;
-    // The learner knows its cluster once it has the entry that added it.
+    // Wait until the learner has the entry that added it, because only then does it know its cluster.
     tokio::select! {
         biased;
         caught_up = await_log_at(raft, node_id, changed.log_index, CATCH_UP_TIMEOUT_MS) => caught_up.map(|()| changed),
@@ -81,8 +81,8 @@ pub async fn add_learner(raft: &RaftHandle, peer: Peer) -> Result<MembershipChan
     }
 }
 
-/// Returns an error once a node has been unresponsive for at least the request timeout. A dead learner must
-/// not block the change that replaces it.
+/// Waits until a node has been unresponsive for at least the request timeout, and then returns an error that says so. This ends
+/// the wait for a dead learner to catch up, which would otherwise block the change that replaces it.
 async fn gone(raft: &RaftHandle, node_id: NodeId) -> ClusterError {
     let silent_for = Duration::from_millis(limits::REQUEST_TIMEOUT_MS).max(answered_within(raft) * 2);
     tokio::time::sleep(silent_for).await;
@@ -167,8 +167,8 @@ pub async fn ensure_possible(
     Ok(Some(voters))
 }
 
-/// Returns the membership in `seen` once it is committed, for a request that has nothing left to change. An
-/// earlier attempt may have logged that membership, and until the commit a new leader may discard it.
+/// Waits until the membership in `seen` is committed, and returns it. This serves a request whose change is already in the log,
+/// for example from an earlier attempt. Until the commit, a new leader could still discard that change.
 async fn once_committed(raft: &RaftHandle, seen: &Metrics) -> Result<MembershipChanged, ClusterError> {
     let written = seen.membership_config.log_id();
     let is_current = |metrics: &Metrics| metrics.membership_config.log_id() == written;
@@ -211,7 +211,7 @@ async fn enter_joint(
     let metrics = observe::metrics(raft);
     let nodes: BTreeMap<_, _> =
         metrics.membership_config.nodes().map(|(id, node)| (*id, node.clone())).collect();
-    // The nodes are missing only if another leader has changed the membership meanwhile.
+    // This fails only if a voter is missing from `nodes`, which means that another leader has changed the membership meanwhile.
     let joint = Membership::new(vec![newest_voters(&metrics), voters.clone()], nodes)
         .map_err(|error| no_leader(&error.to_string()))?;
     let unchanged =
@@ -228,7 +228,7 @@ pub(super) async fn await_established(raft: &RaftHandle) {
                 .is_some_and(|committed| committed.leader_id == *metrics.vote.leader_id())
     };
     let wait = raft.wait(Some(Duration::from_millis(FIRST_COMMIT_TIMEOUT_MS)));
-    // After a timeout, the change fails with openraft's reason.
+    // A timeout is ignored here. The membership change that follows then fails with openraft's own error.
     wait.metrics(is_established, "the leader has committed an entry").await.ok();
 }
 
@@ -243,7 +243,7 @@ fn partly_written(error: ClusterError) -> ClusterError {
 pub fn moved(metrics: &Metrics, peers: Vec<Peer>) -> Vec<Peer> {
     let has_moved = |peer: &Peer| {
         let known = metrics.membership_config.get_node(&peer.node_id);
-        // Another key under this id is another node.
+        // Skip a peer whose key differs from that of the member with its ID: it is a different node.
         known.is_some_and(|known| {
             known.public_key == peer.info.public_key && !has_same_addresses(known, &peer.info)
         })
@@ -390,7 +390,7 @@ fn translate(error: WriteError) -> ClusterError {
             ClusterError::UnknownNode { node_id: missing.node_id }
         }
         ClientWriteError::ChangeMembershipError(other) => no_leader(&other.to_string()).into(),
-        // Another change came first, and this step was not written.
+        // Another membership change was logged first, so this step was not written.
         ClientWriteError::PreconditionFailed(_) => ClusterError::ChangeInProgress,
         ClientWriteError::LogEntryDiscarded(_) => KvError::OutcomeUnknown { waited_ms: 0 }.into(),
     }

@@ -19,7 +19,7 @@ pub type Metrics = RaftMetrics<TypeConfig>;
 /// Where a request has to go.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Route {
-    /// This node leads, and has not gone longer than `quorum_lost_after_ms` without an answer from a quorum.
+    /// This node leads, and a quorum has answered it within `quorum_lost_after_ms`, or it has just been elected.
     Local,
     /// Another node leads, as far as this one knows.
     Remote(NodeId),
@@ -100,7 +100,8 @@ pub fn is_initialized(metrics: &Metrics) -> bool {
     voters(metrics).next().is_some()
 }
 
-/// The voters, some of them twice during a change. Unlike openraft's `voter_ids`, this allocates nothing.
+/// The voters. During a joint membership, a node that is both an old and a new voter appears twice. Unlike openraft's
+/// `voter_ids`, this allocates nothing.
 fn voters(metrics: &Metrics) -> impl Iterator<Item = NodeId> {
     metrics.membership_config.membership().get_joint_config().iter().flatten().copied()
 }
@@ -138,7 +139,7 @@ fn quorum_lost_for(metrics: &Metrics, timings: &RaftTimings) -> Option<Duration>
     if voters(metrics).all(|voter| voter == metrics.id) {
         return None;
     }
-    // A leader without any acknowledgement has just been elected, by a quorum.
+    // If no quorum has acknowledged this leader yet, the quorum does not count as lost: one has just elected it.
     let silent = Instant::elapsed(&**metrics.last_quorum_acked.as_ref()?);
     (silent > Duration::from_millis(timings.quorum_lost_after_ms())).then_some(silent)
 }

@@ -1,11 +1,11 @@
-//! Operations on a node's membership, and their order.
+//! The operations that change the membership, and the sequencer that runs them one at a time.
 //!
-//! On a node they pass the Raft actor, which owns the [`Sequencer`]. The simulation calls the sequencer directly.
+//! On a real node, operations go through the Raft actor, which owns the [`Sequencer`]. The simulation calls the sequencer directly.
 //!
 //! # Invariants
-//! - One operation runs at a time; a second one is refused at once. The exception is a requested operation
-//!   that meets an automatic one (`NoteAddresses` or `FinishJoint`): it waits for its turn.
-//! - An operation that has begun goes on when its caller gives up.
+//! - One operation runs at a time, and a second one is refused at once. There is one exception: an operation that a caller has
+//!   requested waits for its turn if the running one is automatic (`NoteAddresses` or `FinishJoint`).
+//! - An operation that has begun continues even if its caller gives up.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -121,7 +121,7 @@ impl Operations {
         Self::through(move |operation, reply| sequencer.begin(operation, reply))
     }
 
-    /// Submits through a function, which must not wait.
+    /// Creates a handle that passes each operation to `submit`, which must not block.
     pub fn through(submit: impl Fn(Operation, OperationReply) + Send + Sync + 'static) -> Self {
         Self(Arc::new(submit))
     }

@@ -1,11 +1,11 @@
-//! The time at which a majority of the voters last accepted this node as their leader.
+//! Tracks when a majority of the voters last accepted this node as their leader.
 //!
-//! openraft keeps such a time as well, but Aspen cannot use it. openraft does not see the heartbeats that confirm a read
-//! (`read_quorum.rs`), and it counts the probes that this node has answered in a voter's place (`voter_logs.rs`).
+//! openraft tracks such a time as well, but Aspen cannot use it, for two reasons. openraft does not see the heartbeats that
+//! confirm a read (`read_quorum.rs`). It also counts the replies to first appends that this node has made up locally, without
+//! asking the voter (`voter_logs.rs`).
 //!
 //! # Invariants
-//! The recorded time is never later than the real confirmation, because it is taken before a request leaves
-//! this node.
+//! The recorded time is never later than the real confirmation, because it is taken before a request leaves this node.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard};
@@ -22,7 +22,7 @@ pub struct QuorumClock {
     accepted: Mutex<BTreeMap<NodeId, Accepted>>,
 }
 
-/// The last request of a leader that another node has accepted.
+/// The timing of this leader's last request that another node has accepted.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Accepted {
     pub(super) vote: Vote,
@@ -50,7 +50,7 @@ impl QuorumClock {
             let last = accepted.get(voter)?;
             (last.vote.leader_id() == metrics.vote.leader_id()).then_some(last.sent_at)
         };
-        // While the membership changes, a majority of the old voters and one of the new voters are needed.
+        // While the membership changes, both a majority of the old voters and a majority of the new voters are needed.
         let majorities = metrics.membership_config.membership().get_joint_config().iter().map(|voters| {
             let mut times: Vec<Option<Instant>> = voters.iter().map(last_of).collect();
             times.sort_unstable();

@@ -1,12 +1,12 @@
-//! Asks voters whether they still follow this node, so that a linearizable read can trust its state.
+//! Asks voters whether they still follow this node, so that a linearizable read can trust this node's state.
 //!
-//! openraft's own round sends a heartbeat to every voter. This round asks only as many voters as a majority needs, the
-//! fastest first. It asks the others if an answer is late or a voter refuses.
+//! openraft's own confirmation sends a heartbeat to every voter. This module asks only as many voters as a majority needs, the
+//! fastest first. It asks the remaining voters if an answer is late or a voter refuses.
 //!
 //! # Invariants
 //! - A voter counts only if it has followed this node, in this term, after the read began.
-//! - A voter is asked with a heartbeat, and a heartbeat keeps a voter from standing for election. So a leader
-//!   asks only while its lease from a majority is valid.
+//! - A leader asks only while its lease from a majority is valid. The question is a heartbeat, so a leader without a majority
+//!   would keep the voters that it asks from starting an election.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -32,7 +32,7 @@ const ASK_ALL_MARGIN: Duration = Duration::from_millis(5);
 /// The longest wait before the remaining voters are asked too.
 const ASK_ALL_AFTER_MAX: Duration = Duration::from_millis(100);
 
-/// Longest wait for one voter's answer. The read's own limit usually ends the round earlier.
+/// Longest wait for one voter's answer. The read's own timeout usually expires first.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Idle time after which a network client is dropped. The peer closes an idle stream after twice this time.
@@ -122,7 +122,8 @@ impl<N: RaftNetworkFactory<TypeConfig>> Clients<N> {
     async fn ask(mut self, voter: NodeId, node: NodeInfo, vote: Vote) -> bool {
         let kept = {
             let mut idle = self.idle.lock().expect(UNPOISONED);
-            // The clients of all nodes expire here, because a removed voter is never asked again.
+            // Drop the expired clients of all nodes, and not only of the node that is asked now. A removed voter is never asked
+            // again, so its clients would otherwise stay forever.
             idle.retain(|_, kept| {
                 kept.retain(|(_, used_at)| used_at.elapsed() < CLIENT_IDLE_TIMEOUT);
                 !kept.is_empty()

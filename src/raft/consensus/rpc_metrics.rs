@@ -96,7 +96,8 @@ impl Traffic {
         all.flat_map(|traffic| [(traffic, true), (traffic, false)])
     }
 
-    /// Looks up the counter of this result. A caller that counts often keeps it.
+    /// Looks up the counter of this operation's successes or failures. A caller that counts often should keep the counter, to
+    /// avoid the lookup.
     pub fn counter(self, is_ok: bool) -> Counter {
         let result = result(is_ok);
         match self {

@@ -1,19 +1,19 @@
-//! Decides when a snapshot is made and how far the log is purged. openraft alone could only count entries.
+//! Decides when a snapshot is made and how far the log is purged. openraft's own policy can only count entries.
 //!
-//! A snapshot is made after `raft.snapshot_every_entries` or `raft.snapshot_every_bytes`. A larger state
-//! waits for more entries, because a member that needs purged entries must get all of the state. A snapshot
-//! is also made after the state's file has shrunk, so that the old snapshot and the log give their space back
-//! too.
+//! A snapshot is made after `raft.snapshot_every_entries` entries or `raft.snapshot_every_bytes` bytes. The larger the state,
+//! the more entries lie between snapshots, because a member that needs purged entries must be sent the whole state. A snapshot
+//! is also made after the state's file has shrunk, so that the disk space of the old snapshot and of the log is freed too.
 //!
-//! With three or more voters, such a snapshot is only a checkpoint. With fewer it is a copy of the state, for
-//! `repair`, and so it waits until the log is about as large as the previous copy.
+//! With three or more voters, such a snapshot is only a checkpoint of the state, and copies nothing. With fewer voters, it is a
+//! full copy of the state, which the command `repair` needs. A copy is expensive, so it is made only once the log is about as
+//! large as the previous copy.
 //!
-//! A leader defers snapshots while a member catches up. The snapshot in transfer then stays the current one, and the log after
-//! it is still there when it has arrived.
+//! A leader defers snapshots while a member catches up. The snapshot that is being sent to that member then stays the current
+//! one, and the log entries after it still exist when it has arrived.
 //!
 //! # Invariants
-//! The log is checked every `SNAPSHOT_CHECK_INTERVAL_MS`. Bytes that were applied before the node started are
-//! not counted, so the log may exceed its limit by that amount until the first snapshot after a start.
+//! The log is checked every `SNAPSHOT_CHECK_INTERVAL_MS`. Bytes that were applied before the node started are not counted, so
+//! the log may exceed its limit by that amount until the first snapshot after a start.
 
 use std::time::Duration;
 
@@ -28,16 +28,16 @@ use super::observe::{self, Metrics};
 use super::start::LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES;
 use crate::RaftHandle;
 
-/// Bytes of applied requests after which a snapshot is made, by default. The log that is kept is checked at
-/// each start, and sent to followers that were away.
+/// The default number of bytes of applied requests after which a snapshot is made. This limits the size of the log, which a node
+/// checks at each start, and which a leader sends to followers that were offline.
 pub const SNAPSHOT_EVERY_BYTES: u64 = 128 * 1024 * 1024;
 
 /// Bytes of log entries kept although a snapshot covers them. A follower that was briefly away needs no
 /// snapshot.
 const LOG_KEPT_BEHIND_SNAPSHOT_BYTES: u64 = 64 * 1024 * 1024;
 
-/// The unit in which the state's file is measured. A file of N units gets N times the configured number of entries between
-/// snapshots, up to `ENTRIES_FACTOR_MAX` times.
+/// Scales the number of entries between snapshots with the size of the state. If the state's file is N times this size, the
+/// configured number of entries is multiplied by N, up to `ENTRIES_FACTOR_MAX`.
 const STATE_STEP_BYTES: u64 = 32 * 1024 * 1024;
 
 /// The largest multiplier of the configured number of entries. It is limited because a node reads its whole
@@ -55,7 +55,7 @@ const DEFERRED_MAX_ENTRIES: u64 = 5_000_000;
 /// Pause between two checks of how many bytes were applied since the last snapshot.
 const SNAPSHOT_CHECK_INTERVAL_MS: u64 = 1_000;
 
-/// Makes snapshots and purges until Raft ends.
+/// Makes snapshots and purges the log, so that the log stays within its limits. Runs until Raft ends.
 ///
 /// # Errors
 /// Raft has stopped.
@@ -105,7 +105,8 @@ pub fn keep_bounded(
     })
 }
 
-/// Makes a snapshot that covers an index, and returns the snapshot's last index. The caller bounds the time.
+/// Makes a snapshot that includes the log up to `index`, and returns the snapshot's last index. This function has no timeout, so
+/// the caller must set one.
 ///
 /// # Errors
 /// Raft has stopped.
@@ -129,15 +130,15 @@ fn entries_between_snapshots(configured: u64, state_bytes: u64) -> u64 {
     configured * (state_bytes / STATE_STEP_BYTES).clamp(1, ENTRIES_FACTOR_MAX)
 }
 
-/// The bytes that must be logged after a copy of the state before another copy is worth its cost. It is zero
-/// for a small state, and if waiting could leave no disk space for the next copy, which may be twice as
-/// large.
+/// How many bytes must be logged after a snapshot that copies the state, before another copy is worth its cost. It is zero for a
+/// small state. It is also zero if disk space is short: a growing log could then leave no space for the next copy, which may be
+/// twice as large.
 fn log_min_bytes(copy_bytes: Option<u64>, spare_disk_bytes: u64) -> u64 {
     copy_bytes.filter(|bytes| spare_disk_bytes / 3 >= *bytes).unwrap_or(0).saturating_sub(STATE_STEP_BYTES)
 }
 
-/// The additional bytes of log to keep for a member that catches up, or `None` if the disk may then lack
-/// space for the deferred copy of the state.
+/// How many more bytes of log to keep while a snapshot is deferred for a member that catches up. Returns `None` if the snapshot
+/// must not be deferred, because the disk might later lack the space to copy the state.
 fn catch_up_bytes(state_bytes: u64, spare_disk_bytes: u64) -> Option<u64> {
     (spare_disk_bytes >= 2 * state_bytes.max(STATE_STEP_BYTES)).then_some(CATCH_UP_LOG_FACTOR * state_bytes)
 }
@@ -164,7 +165,8 @@ struct LogBounds {
     deferred_by_bytes: Option<u64>,
     /// The bytes that must be logged after the last snapshot before `every_entries` and `every_bytes` apply.
     log_min_bytes: u64,
-    /// Whether `repair` needs a copy of the state, but the current snapshot is only a checkpoint, as after voters were removed.
+    /// Whether the cluster is small enough that its snapshot must be a full copy of the state, for the command `repair`, but the
+    /// current snapshot is only a checkpoint. This happens after voters were removed.
     lacks_copy: bool,
     /// The applied position at the first check.
     began: Option<Applied>,
@@ -173,7 +175,8 @@ struct LogBounds {
     asked_at: Option<u64>,
     /// The applied index at which the state's file last shrank.
     shrunk_at: Option<u64>,
-    /// The applied bytes and index when a snapshot was last requested, or a check last saw a new one.
+    /// The point from which bytes are counted towards the next snapshot: the applied bytes and index when a snapshot was last
+    /// requested, or when a check last saw a new snapshot.
     since: Applied,
     /// The applied bytes and index when a check last saw a new snapshot.
     at_last_snapshot: Option<Applied>,
@@ -202,7 +205,8 @@ impl LogBounds {
         if snapshot != self.snapshot {
             // openraft ignored triggers while it built this snapshot, so no request is pending any more.
             (self.snapshot, self.asked_at) = (snapshot, None);
-            // openraft does not purge the log that the checkpoint found at startup covers, so the first check requests that purge.
+            // openraft does not purge the log entries that are covered by the checkpoint that it finds at startup. So the first
+            // check requests that purge.
             let at_start = is_first_check.then_some(LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES);
             let kept = kept_entries(self.at_last_snapshot.unwrap_or(began), now).or(at_start);
             self.since = now;
@@ -237,8 +241,9 @@ impl LogBounds {
     }
 }
 
-/// How many entries fit into `LOG_KEPT_BEHIND_SNAPSHOT_BYTES`, at the average size of recent entries. Returns
-/// `None` unless that is fewer than openraft keeps by itself.
+/// How many entries to keep in the log although a snapshot covers them: as many as fit into `LOG_KEPT_BEHIND_SNAPSHOT_BYTES`, at
+/// the average size of recent entries. Returns `None` unless that is fewer than the `LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES` that
+/// openraft keeps by itself.
 fn kept_entries(from: Applied, to: Applied) -> Option<u64> {
     let kept = LOG_KEPT_BEHIND_SNAPSHOT_BYTES.checked_div(entry_bytes(from, to)?)?;
     (kept < LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES).then_some(kept)

@@ -1,8 +1,8 @@
-//! How old this node's applied state may be, for reads that do not ask the leader.
+//! Tracks how stale this node's applied state may be, for reads that do not ask the leader.
 //!
-//! A leader's log holds every write that any client saw before a majority of the voters last followed it.
-//! This node learns of each such confirmation as a log index and a moment. Once it has applied the index, its
-//! state has every write that was acknowledged before the moment. All moments are on this node's own clock.
+//! When a majority of the voters confirms the leader, the leader's log holds every write that any client has seen before that
+//! moment. This node learns of each such confirmation as a log index and a moment. Once it has applied that index, its state has
+//! every write that was acknowledged before that moment. All moments are on this node's own clock.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -35,7 +35,7 @@ pub struct ConsensusState {
     pub quorum: Arc<QuorumClock>,
     /// Sends the commit notifications that this leader delays in order to merge them with its next entries.
     pub commit_notifier: Arc<CommitNotify>,
-    /// This node's part in the current election or transfer.
+    /// Tracks the election or the leadership transfer in which this node currently takes part.
     pub elections: Arc<Elections>,
     /// Whether this node may campaign.
     pub gate: ElectionGate,
@@ -50,8 +50,7 @@ pub struct ConsensusState {
 struct Heard {
     /// The applied state holds every write that was acknowledged before this moment.
     fresh_at: Option<Instant>,
-    /// The oldest confirmation whose log index is not applied yet: that index, and the moment of the
-    /// confirmation.
+    /// The log index and the moment of the oldest confirmation by a majority whose index this node has not applied yet.
     pending: Option<(u64, Instant)>,
     /// At this moment a majority still followed the leader.
     confirmed_at: Option<Instant>,
@@ -87,7 +86,7 @@ impl ConsensusState {
 
     /// Records the arrival of a leader's request. `vote` is this node's current vote.
     pub fn note(&self, request: &AppendEntriesRequest<TypeConfig>, vote: &Vote) {
-        // A deposed leader may not know yet that it is deposed.
+        // Ignore the request of a deposed leader, which may not know yet that it is deposed.
         if request.vote < *vote {
             return;
         }
@@ -117,8 +116,9 @@ impl ConsensusState {
         }
     }
 
-    /// Stores the leader's report of its last confirmation by a majority and of the members' progress. `origin` must not be later
-    /// than the moment from which the report's ages count, so that the applied state never looks too fresh.
+    /// Stores the leader's view: when a majority last confirmed it, and each member's progress. The view gives times as ages,
+    /// which this node subtracts from `origin`. So `origin` must not be later than the moment at which the leader measured the
+    /// ages, or the applied state would look too fresh.
     pub fn note_view(&self, origin: Instant, view: LeaderView, applied_index: Option<u64>) {
         if let Some(moment) = origin.checked_sub(view.confirmed_ago) {
             self.confirmed(view.applied_index, moment, applied_index);
@@ -140,8 +140,8 @@ impl ConsensusState {
         self.lock().offered = Some(view);
     }
 
-    /// The view to send with a heartbeat. The answer to the previous heartbeat on the same stream arrived at
-    /// `answered_at`.
+    /// The leader's view to send with a heartbeat: when a majority last confirmed it, and each member's progress. Its times are
+    /// given as ages at `answered_at`, when the answer to the previous heartbeat on the same stream arrived.
     pub fn view_for(
         &self,
         heartbeat: &AppendEntriesRequest<TypeConfig>,
@@ -152,8 +152,8 @@ impl ConsensusState {
         Some(self.lock().offered.as_ref().filter(|view| view.vote == heartbeat.vote)?.dated(answered_at))
     }
 
-    /// Stores the view that a heartbeat of the leader with `vote` has carried. The previous heartbeat on the
-    /// same stream arrived at `previous_at`.
+    /// Stores the leader's view (its last confirmation by a majority, and each member's progress) that has arrived with a
+    /// heartbeat. `vote` is that leader's vote. `previous_at` is when the previous heartbeat on the same stream arrived.
     pub fn note_carried(
         &self,
         vote: &Vote,
@@ -186,8 +186,8 @@ impl ConsensusState {
         }
     }
 
-    /// The newest leader that has sent a message, if its term is later than `term`. Raft shows that leader
-    /// only after it has saved the new term, which a hanging disk prevents.
+    /// The newest leader that has sent this node a message, if its term is later than `term`. Raft's metrics show that leader
+    /// only after Raft has saved the new term, which a hanging disk prevents.
     pub fn leader_after(&self, term: u64) -> Option<NodeId> {
         self.lock().leader.filter(|(heard, _)| *heard > term).map(|(_, leader)| leader)
     }
@@ -234,8 +234,9 @@ impl ConsensusState {
         }
     }
 
-    /// Notifies `roles_changed` until Raft ends. openraft's server metrics also have the time of the leader's last message, so
-    /// they would wake each caller of `await_roles` for every append.
+    /// Notifies `roles_changed` whenever Raft's vote, role, leader or members change, until Raft ends. `await_roles` cannot wait
+    /// on openraft's server metrics directly: they include the time of the leader's last message, and so would wake each caller
+    /// for every append.
     pub(super) fn follow_roles(self: Arc<Self>, raft: &RaftHandle) -> impl Future<Output = ()> + use<> {
         let mut metrics = raft.server_metrics();
         let mut last = None;
@@ -258,8 +259,9 @@ impl ConsensusState {
         heard.fresh_at
     }
 
-    /// The time from when the applied state was last known to be current to when a majority last confirmed the leader. It is zero
-    /// if the log index of no confirmation waits to be applied.
+    /// How far the applied state lags behind the leader, as a time: from the last moment at which the state was known to be
+    /// current, to the leader's latest confirmation by a majority. It is zero if this node has applied the log index of every
+    /// confirmation that it knows of.
     pub fn lag(&self, applied_index: Option<u64>) -> Duration {
         let mut heard = self.lock();
         heard.settle(applied_index);

@@ -39,8 +39,9 @@ pub const REPLICATION_LAG_MAX_ENTRIES: u64 = 40_000;
 /// The most entries in one append request.
 pub const APPEND_BATCH_MAX_ENTRIES: u64 = 1_024;
 
-/// The commands that may wait for the state machine. Raft would block on a full channel, but leaders and followers stop taking entries
-/// much earlier. A command has at least one entry, and the channel takes memory only for what it holds.
+/// The capacity of openraft's channel of commands to the state machine. Raft would block if the channel were full, so the
+/// capacity is too large to be reached: each command has at least one entry, and leaders and followers stop taking entries much
+/// earlier. Unused capacity takes no memory.
 const STATE_MACHINE_COMMANDS_MAX_COUNT: u64 = 4 * UNAPPLIED_MAX_ENTRIES;
 
 /// The default heartbeat interval, for round trips of up to 300 ms.
@@ -79,7 +80,8 @@ pub struct RaftSettings {
     pub log_kept_entries: u64,
     /// Lag within which a new learner counts as caught up.
     pub replication_lag_max_entries: u64,
-    /// Whether the node begins no election until a [`Guard`](crate::guard::Guard) allows that.
+    /// Whether the node starts no election until its [`Guard`](crate::guard::Guard), which checks for a rolled-back data
+    /// directory, allows that.
     pub is_guarded: bool,
 }
 

@@ -1,4 +1,5 @@
-//! Raft's log, with each saved vote and its duration reported to [`Elections`] before Raft continues.
+//! Wraps Raft's log store, to time the saving of votes. Each saved vote and the time that it took are reported to [`Elections`]
+//! before Raft continues.
 
 use std::io;
 use std::sync::Arc;

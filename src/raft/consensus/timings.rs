@@ -14,8 +14,8 @@ pub struct RaftTimings {
     pub election_timeout_min_ms: u64,
     /// The leader's lease: no voter elects another one within this time after it has heard the leader.
     pub election_timeout_max_ms: u64,
-    /// If set, the cluster version rises this long after the last start of any member, instead of at the end
-    /// of the downgrade window.
+    /// If set, the cluster version rises this long after the last start of any member. Otherwise it rises at the end of the
+    /// downgrade window, the time after an upgrade in which members can still return to the older release.
     pub version_raised_after_ms: Option<u64>,
 }
 

@@ -1,9 +1,9 @@
-//! Tells a new leader at once where the logs of its voters end.
+//! Lets a new leader learn from the votes that it has received where each voter's log ends.
 //!
-//! A leader's first append to a voter is a probe, which assumes that the voter has all of the leader's
-//! entries. If it lacks some, openraft expects a conflict with a hint, and otherwise begins a binary search.
-//! Aspen's reply to an append has no field for that hint. But a vote names the voter's last entry, so the
-//! probe is answered here, which also saves its round trip.
+//! A leader's first append to a voter is a probe, which assumes that the voter has all of the leader's entries. If the voter
+//! lacks some, openraft expects a conflict reply with a hint about where the voter's log ends. Without the hint, it begins a
+//! binary search. Aspen's reply to an append has no field for that hint, but a reply to a vote request names the voter's last
+//! entry. So this module answers the probe locally with that hint, which also saves a round trip.
 //!
 //! # Invariants
 //! - Only conflicts are answered here. The voter itself acknowledges every entry that counts for a commit.
@@ -26,7 +26,7 @@ impl VoterLogs {
     }
 }
 
-/// What one client of the network knows about the log of its target.
+/// What the network client for one voter knows about that voter's log.
 pub(super) struct VoterLog {
     all: Arc<VoterLogs>,
     voter: NodeId,
@@ -51,7 +51,8 @@ impl VoterLog {
         request: &AppendEntriesRequest<TypeConfig>,
     ) -> Option<AppendError<TypeConfig>> {
         let leader = request.vote.leader_id();
-        // After a leader's first commit, `has_appended` may be wrong: a membership change creates new clients for the same voters.
+        // Once the leader has committed an entry, never treat an append as its first. `has_appended` is unreliable by then,
+        // because a membership change creates new clients for the same voters.
         let has_committed = request.leader_commit.is_some_and(|last| last.committed_leader_id() == leader);
         let is_heartbeat = request.entries.is_empty();
         if std::mem::replace(&mut self.has_appended, true) || has_committed || is_heartbeat {

@@ -21,7 +21,7 @@ pub const MESSAGE_MAX_BYTES: usize = limits::ENTRY_MAX_BYTES + 2 * 1024 * 1024;
 /// A request of a lagging member that reads through the leader.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum LeaderRead {
-    /// Confirm the leadership, and return the revision and the permissions.
+    /// Confirm the leadership, and return the leader's current revision. Also return its users and roles if the member's are older.
     Head {
         /// The revision of the users and roles that the member has.
         auth_revision: u64,
@@ -58,7 +58,8 @@ pub struct Head {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Begun {
     pub response: ResponseOp,
-    /// If keys remain to be fetched: the cursor, and the index and the progress of each unfinished operation.
+    /// Set if more keys remain to be fetched. It holds the leader's cursor and, for each unfinished operation of the query, that
+    /// operation's index and its progress so far.
     pub remaining: Option<(CursorId, Vec<(u32, ListingProgress)>)>,
     /// Keeps the response's memory reserved on the leader.
     #[serde(skip)]
@@ -76,15 +77,16 @@ pub struct Step {
     pub share: ReplyShare,
 }
 
-/// Names a cursor. A node leads in a new term after each start, so it never uses an ID twice.
+/// The ID of a cursor on the leader. It includes the leader's term, so a node never uses an ID twice, even after a restart: it
+/// can then lead only in a new term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct CursorId {
     pub term: u64,
     pub number: u64,
 }
 
-/// A position in the keys of one operation. It includes the number of steps so far, so that the leader
-/// detects a lost reply instead of skipping keys.
+/// Identifies the next chunk of keys to fetch for one operation of a query. It includes the number of chunks fetched so far, so
+/// that the leader detects a lost reply instead of skipping keys.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Position {
     pub cursor: CursorId,
@@ -125,7 +127,7 @@ impl SentQuery {
         }
     }
 
-    /// The query, if a state at the revision `current` can run it.
+    /// Validates the received query, and returns it if a state at the revision `current` can run it.
     ///
     /// # Errors
     /// The reason why the query is invalid.

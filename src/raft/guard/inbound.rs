@@ -1,4 +1,5 @@
-//! Checks each vote, append and snapshot before it reaches Raft, and answers the comparisons of followers.
+//! The guard's checks of each vote request, append and snapshot before it reaches Raft. This module also answers followers that
+//! ask to compare their log with this node's.
 
 use std::io;
 use std::sync::Arc;
@@ -20,13 +21,14 @@ use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use super::{Guard, Wire};
 use crate::consensus::observe;
 
-/// A leader whose log continues this node's, and the count of accepted hellos before the comparison. A further hello invalidates it.
+/// The cached result of a successful log comparison: the leader whose log continues this node's, and how many hellos (peer
+/// handshakes) this node had accepted before the comparison. Any further hello invalidates the result.
 pub(super) type Compared = (LeaderIdOf<TypeConfig>, u64);
 
 /// Why a message does not reach Raft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Withheld {
-    /// The node's stage allows neither votes nor replication.
+    /// This node is in a `Stage` that allows neither votes nor replication, for example because its data directory was rolled back.
     #[error("the node takes no part in elections and replication, because its state is {}", .0.name())]
     Stage(Stage),
     /// The node has stopped serving, because a recovery has replaced its cluster.
@@ -35,14 +37,14 @@ pub enum Withheld {
     /// This node has just started, and another reachable voter has a longer log than the candidate.
     #[error("the node has just started, and supports a voter with a longer log")]
     LongerLog,
-    /// The leader's history is not known to be this node's.
+    /// This node could not confirm that the leader's log continues its own history.
     #[error("the leader's log is not known to continue that of the node")]
     OtherHistory,
 }
 
 impl Guard {
-    /// Checks that this node may vote for a candidate. If this node is still asking the others whether it was rolled back, or its
-    /// cluster was replaced, the call waits until they have answered or timed out.
+    /// Checks that this node may vote for a candidate. A node may still be asking its peers whether its data directory was
+    /// rolled back, or its cluster was replaced by a recovery. The call then waits until the peers have answered or timed out.
     ///
     /// # Errors
     /// The reason why the request must not reach Raft.
@@ -57,22 +59,25 @@ impl Guard {
         self.lock().supports(&own, request.last_log_id).then_some(()).ok_or(Withheld::LongerLog)
     }
 
-    /// Starts comparing logs with the candidate that has this node's vote, so that its first append as leader need not wait for that.
+    /// Starts to compare this node's log with that of the candidate for which it has voted. If the candidate wins, its first
+    /// append then need not wait for the comparison.
     pub fn prepare_for(self: &Arc<Self>, wire: Arc<dyn Wire>, key: PublicKey, vote: Vote) {
         let guard = self.clone();
         tokio::spawn(async move { guard.continues(&*wire, key, &vote).await });
     }
 
-    /// Creates the check that the messages on one stream from the leader with this key continue this node's history.
+    /// Creates the checker for one stream of messages from the leader with this key. The checker verifies that the messages
+    /// continue this node's history.
     pub fn check_leader(self: &Arc<Self>, wire: Arc<dyn Wire>, key: PublicKey) -> LeaderCheck {
         let committed =
             self.history.committed(observe::with_metrics(&self.parts.raft, |metrics| metrics.last_applied));
-        // The vote is read last, so that it is at least that of the leader who committed the entry.
+        // Read the vote after the committed entry, so that the vote is at least as new as the leader that committed the entry.
         let own = DurablePosition { log: committed, ..self.parts.storage.log.reached() };
         LeaderCheck { guard: self.clone(), wire, key, own, passed: None }
     }
 
-    /// Compares a follower's entries with this node's. There is no reply if the log cannot be read, or the vote changes.
+    /// Compares the log positions that a follower has sent with this node's log. Returns `None` if the log cannot be read, or if
+    /// this node's vote changes during the comparison.
     pub fn compare(&self, question: Question) -> BoxFuture<'_, Option<Reply>> {
         Box::pin(async move {
             let leads = |vote: &Vote| {
@@ -111,7 +116,8 @@ impl Guard {
         }
     }
 
-    /// Whether the log of the node with this vote continues this node's.
+    /// Whether the log of the leader or candidate in `vote` continues this node's log. It asks that node to compare the logs,
+    /// unless the result is cached.
     async fn continues(&self, wire: &dyn Wire, key: PublicKey, vote: &Vote) -> bool {
         let mut compared = self.compared.lock().await;
         let current = (*vote.leader_id(), self.hellos.load(Ordering::Acquire));
@@ -133,7 +139,8 @@ impl Guard {
         let Some(committed) = committed.filter(|_| self.has_lineage()) else { return Ok(Outcome::Same) };
         let question =
             Question { committed: history.position(committed).await?, tail: history.tail(committed).await? };
-        // A later leader may have replaced entries meanwhile, and the leader with `vote` need not have the new entries.
+        // Give up if this node has since voted for or followed a later leader. That leader may have replaced entries in this
+        // node's log, and the leader in `vote` need not have the new entries.
         if self.parts.storage.log.reached().vote.is_some_and(|own| own.leader_id() > vote.leader_id()) {
             return Ok(Outcome::Inconclusive);
         }
@@ -167,9 +174,9 @@ pub struct LeaderCheck {
     guard: Arc<Guard>,
     wire: Arc<dyn Wire>,
     key: PublicKey,
-    /// The committed entry and the vote when the stream began.
+    /// This node's last committed entry and its vote, as they were when the stream began.
     own: DurablePosition,
-    /// The vote of the leader whose log was found, on this stream, to continue this node's.
+    /// The vote of the leader that has passed the check on this stream: its log continues this node's.
     passed: Option<Vote>,
 }
 

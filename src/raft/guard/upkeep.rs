@@ -20,8 +20,8 @@ use futures::future::{BoxFuture, join_all};
 
 use super::{Guard, Wire};
 
-/// Pause between two messages to a member about how far this node's log is on disk. If the leader is lost, the others cannot
-/// prove that a member was rolled back by less than this time.
+/// Pause between two reports to a member of how far this node's log is on disk. If the leader is lost, these reports are the
+/// evidence of a rollback. So a rollback that loses less than this much time cannot be proven then.
 pub const REACHED_TELL_INTERVAL_MS: u64 = 1_000;
 
 /// Pause between two writes of the members' positions to disk. The positions change with every write of a client, and the stored
@@ -30,7 +30,7 @@ const REACHED_SAVE_INTERVAL_MS: u64 = 60_000;
 
 /// The node's status report, in which the guard publishes its findings about rollbacks.
 pub trait Report: Send + Sync {
-    /// Whether the settings list the members.
+    /// Whether this node's settings contain a list of the cluster's members.
     fn has_list(&self) -> bool;
 
     /// Replaces the guard's findings, and returns those that were not shown before.
@@ -45,7 +45,7 @@ impl Guard {
         })
     }
 
-    /// Puts what an operator must know into this node's report, and logs what is new.
+    /// Puts the guard's findings, the problems that an operator must know of, into this node's status report. Logs those that are new.
     pub fn publish(&self, report: &dyn Report, dir: &Path) {
         let own = self.own();
         let has_list = report.has_list();
@@ -82,8 +82,8 @@ impl Guard {
         }
     }
 
-    /// Campaigns at once if the node is the only voter, or has had no leader for the duration of a leader's lease. After a start,
-    /// openraft would wait for that duration and an election timeout.
+    /// Starts an election at once if this node is the only voter, or has had no leader for the length of a leader's lease. After
+    /// a start, openraft by itself would wait for a whole lease plus an election timeout.
     async fn campaign_if_overdue(&self, waited: Duration) {
         let own = self.own();
         let node_id = own.introduction.node_id;
@@ -98,16 +98,18 @@ impl Guard {
         if is_overdue && !own.has_leader && self.parts.raft.with_raft_state(follows).await.unwrap_or(false) {
             // A sole voter campaigns without a pre-vote, because openraft would not start one within the previous leader's lease.
             let with_pre_vote = !is_alone;
-            // If Raft has stopped, its actor reports that.
+            // An error is ignored. It means that Raft has stopped, which the Raft actor reports.
             self.parts.raft.trigger().elect(with_pre_vote).await.ok();
         }
     }
 
     async fn keep_telling(&self, wire: &dyn Wire) {
-        // Each sent position is kept with the receiver's boot ID, because a member that restarts may forget the position.
+        // For each member: its boot ID, and the position that was last sent to it. A member that restarts may forget the
+        // position, so a new boot ID makes this node send it again.
         let mut told: BTreeMap<NodeId, (u64, DurablePosition)> = BTreeMap::new();
         loop {
-            // A member takes the sender of a position for the node's current process, so a process that may be a copy sends none.
+            // Send no positions while this process still waits to take part, because it may be a copy of the real node. A member
+            // assumes that whichever process sends a position is the node's current process.
             self.stages.subscribe().wait_for(|(stage, _)| !stage.waits()).await.ok();
             let reached = self.parts.storage.log.reached();
             let members =
@@ -124,7 +126,8 @@ impl Guard {
         }
     }
 
-    /// Stores the proofs and the members' positions. If the disk fails, the node keeps running, but forgets them at a restart.
+    /// Periodically writes the proofs of rollbacks and the members' log positions to disk. If the disk fails, the node keeps
+    /// running, but forgets them at a restart.
     async fn keep_stored(&self, wire: &dyn Wire) {
         let metadata = &self.parts.metadata;
         let mut saved = metadata.processes();
