@@ -1,10 +1,12 @@
-//! The actor that owns a Raft node: its lifecycle, its reconciler, and the order of membership changes.
+//! The actor that owns a Raft node. It manages the node's lifecycle, runs membership changes one at a time, and runs the
+//! reconciler, which changes the membership automatically.
 //!
-//! Reads and writes never pass through its mailbox. It fails when Raft stops permanently, so that its supervisor ends the
-//! process rather than leaving a zombie.
+//! Reads and writes never pass through its mailbox. The actor fails when Raft stops permanently, so that its supervisor ends the
+//! process rather than leaving it running without Raft.
 //!
 //! # Invariants
-//! It never waits for a change, so it can be stopped, and can refuse a second change, while one is in progress.
+//! The actor never waits for a membership change. While a change is in progress, the actor can therefore still be stopped, and
+//! can refuse a second change.
 
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
@@ -118,8 +120,8 @@ impl Actor for RaftActor {
 }
 
 async fn report_failure(raft: RaftHandle, actor: ActorRef<RaftMessage>) {
-    // Unlike the metrics, the vote does not change with each append. Its channel closes when Raft's core task
-    // ends, and by then the metrics hold the reason.
+    // Detect the end of Raft by watching its vote, which, unlike the metrics, does not change with each append. The vote's
+    // channel closes when Raft's core task ends, and by then the metrics hold the reason.
     let mut alive = raft.watch_vote_progress();
     while alive.changed().await.is_ok() {}
     let reason = match &raft.metrics().borrow_watched().running_state {

@@ -20,7 +20,8 @@ use crate::replica::Replica;
 use crate::routing::replicated_state::ReplicatedState;
 use crate::{deadline, unreadable};
 
-/// How long an audited operation waits for each of its two records, of its start and of its outcome, to be committed.
+/// How long an audited operation waits for one audit record to be committed. It writes two records: one for its start and one
+/// for its outcome.
 const RECORD_WAIT_MS: u64 = 1_000;
 
 /// How long a background task keeps trying to record an outcome. An election takes less.
@@ -29,15 +30,16 @@ const RECORD_TIMEOUT_MS: u64 = 30_000;
 /// The most outcomes that background tasks record at a time.
 const PENDING_MAX_COUNT: usize = 256;
 
-/// How far a backup's time may be ahead of the cluster's time. A later time comes from a wrong clock, and would hide that
-/// backups have stopped.
+/// How far the recorded time of a backup may be ahead of the cluster's time. A record that is further ahead is ignored: it comes
+/// from a wrong clock, and would hide that backups have stopped.
 const BACKUP_AHEAD_MAX_MS: u64 = 60 * 60 * 1_000;
 
 /// The action under which `aspen-node recover` records a recovery.
 const RECOVERY_ACTION: &str = "recover";
 
-/// A user's reads of the catalog (leases, users, roles and clients) are recorded at most once in this interval. The writer of a
-/// backup chain reads the catalog every few seconds, which would otherwise displace all other records.
+/// A user's reads of the catalog (leases, users, roles and clients) are recorded at most once in this interval. A continuous
+/// backup (a backup chain) reads the catalog every few seconds, and the records of those reads would otherwise push all others
+/// out of the audit log.
 const CATALOG_RECORD_INTERVAL_S: u64 = 6 * 60 * 60;
 
 /// The cluster's audit log. Clones share it.
@@ -46,7 +48,8 @@ pub struct AuditLog {
     replica: Arc<Replica>,
     state: Arc<ReplicatedState>,
     pending: Arc<Semaphore>,
-    /// The administrators whose read of the catalog was recorded within the interval.
+    /// The administrators whose read of the catalog (leases, users, roles and clients) was recorded within
+    /// `CATALOG_RECORD_INTERVAL_S`, each with the time of that record.
     catalog_readers: Arc<Mutex<BTreeMap<String, Instant>>>,
     /// The time of the newest stored backup that the last search of the audit log found, or 0 if it found none.
     last_backup_ms: Arc<Mutex<Option<u64>>>,
@@ -89,14 +92,15 @@ impl AuditLog {
         result
     }
 
-    /// Records something that has happened, without waiting.
+    /// Records an event that has already happened in the audit log. It does not wait for the record to be committed.
     pub fn note(&self, user: &str, action: &str, detail: &str) {
         let record = self.replica.audit_record(user, action, detail).done();
         log(&record);
         self.record_later(record);
     }
 
-    /// Records that a user has read the catalog, which has password hashes, unless this node has done so recently.
+    /// Records that a user has read the catalog (leases, users, roles and clients), which includes password hashes. Does nothing
+    /// if this node has recently recorded such a read by that user.
     pub fn note_catalog(&self, user: &str) {
         let mut readers = self.catalog_readers.lock().expect("no holder panics");
         readers.retain(|_, recorded| recorded.elapsed().as_secs() < CATALOG_RECORD_INTERVAL_S);
@@ -117,8 +121,9 @@ impl AuditLog {
         self.record(record, limits::REQUEST_TIMEOUT_MS).await
     }
 
-    /// The time of the last stored backup, or 0 if this node's state has none since the cluster's last recovery. Only audit records
-    /// since the previous result are read. Returns `None` if the state is unreadable, or this node still replays its log.
+    /// The time of the last stored backup according to the audit log, or 0 if there was none since the cluster's last recovery.
+    /// Each call reads only the audit records since the backup that the previous call found. Returns `None` if the state is
+    /// unreadable, or this node still replays its log.
     pub async fn last_backup_ms(&self) -> Option<u64> {
         if !self.replica.is_recovered() {
             return None;
@@ -127,7 +132,8 @@ impl AuditLog {
         let since_ms = self.known_backup_ms().filter(|known_ms| *known_ms <= until_ms).unwrap_or(0);
         let last = |action, since_ms: u64| self.replica.reader().last_audited_ms(action, since_ms..=until_ms);
         let stored_ms = last(AuditRecord::BACKUP_STORED, since_ms).await.ok()?.unwrap_or(since_ms);
-        // A recovery keeps the audit log, but an earlier backup is one of the cluster that was lost.
+        // A backup from before a recovery does not count. The recovery keeps the audit log, but that backup is of the old
+        // cluster, which was lost.
         let is_of_lost_cluster = stored_ms > 0 && last(RECOVERY_ACTION, stored_ms).await.ok()?.is_some();
         let last_ms = Some(if is_of_lost_cluster { 0 } else { stored_ms });
         *self.last_backup_ms.lock().expect("no holder panics") = last_ms;

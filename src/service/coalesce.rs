@@ -1,7 +1,8 @@
 //! Batches requests to the leader: all waiting requests share one call, which is called a round.
 //!
-//! A request may use a round only if the round began after the request did. On one network, the requests that arrive
-//! during a round share the next one. Between sites that wait would cost half a round trip on average, so rounds overlap.
+//! A request may use a round only if the round began after the request did. On a local network, the requests that arrive during
+//! a round wait for it to end, and share the next round. Between distant sites that wait would cost half a round trip on
+//! average, so there a new round starts while earlier rounds are still in flight.
 
 use std::time::Duration;
 
@@ -33,8 +34,8 @@ type Waiter<Q, A> = (Q, oneshot::Sender<Result<A, KvError>>);
 pub(super) struct Rounds<Q, A>(mpsc::Sender<Waiter<Q, A>>);
 
 impl<Q: Send + 'static, A: Send + 'static> Rounds<Q, A> {
-    /// Starts the task that runs the rounds. A round gives an answer to each of its requests, in their order. The task ends
-    /// when this is dropped.
+    /// Starts the task that runs the rounds. For each batch it calls `round`, which must return one answer for each request, in
+    /// the same order. The task ends when the returned value is dropped.
     pub(super) fn start<F, R>(round: F) -> Self
     where
         F: Fn(Vec<Q>) -> R + Send + 'static,

@@ -1,8 +1,8 @@
-//! Works out from the members' reports which failures the cluster survives, and what to change.
+//! Works out from the members' reports which failures the cluster survives, and what the operator should change.
 //!
-//! `aspen doctor`, the console and the gauge all show the result of [`diagnose`], which needs no leader and calls no node.
-//! `topology` computes whether a quorum is left after a loss. `findings` lists the problems, including those that the members and
-//! the leader's reconciler report.
+//! `aspen doctor`, the web console and a gauge in the metrics all show the result of [`diagnose`], which needs no leader and
+//! calls no node. The submodule `topology` computes whether a quorum is left after a member or a relay fails. The submodule
+//! `findings` lists the problems, including those that the members and the leader's reconciler report.
 
 mod advice;
 mod declarations;
@@ -18,7 +18,8 @@ use aspen_raft::clock_offset::ClockOffset;
 
 use self::topology::{Node, Outage, Topology};
 
-/// Diagnoses the cluster from node `own`. A member without an answer in `answers` counts as down, unless only the leader reaches it.
+/// Diagnoses the cluster as node `own` sees it. A member without an answer in `answers` counts as down, unless it is known to
+/// follow the leader, and only lacks a connection to `own`.
 pub fn diagnose(
     own: NodeId,
     members: &[Member],

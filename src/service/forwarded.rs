@@ -39,11 +39,10 @@ pub struct ForwardedRequests {
 }
 
 impl ForwardedRequests {
-    /// Asks the leader, on this node or another, to decide on a machine's application for a node ID.
+    /// Asks the leader, which may be this node, to decide on a machine's application for a node ID.
     ///
     /// # Errors
-    /// An error if no leader answers, or [`ClusterError::JoinRefused`] if the machine's own secret is used
-    /// up.
+    /// An error if no leader answers, or [`ClusterError::JoinRefused`] if the secret that the machine presents as its own is used up.
     pub fn apply(&self, call: ApplyCall) -> BoxFuture<'_, Result<Decision, ClusterError>> {
         Box::pin(async move {
             let request = ForwardRequest::Apply(Box::new(call));
@@ -72,9 +71,8 @@ impl ForwardedRequests {
         Box::pin(self.offload.run(async move { Self::check_request(&state, &proposal, until).await })).await?
     }
 
-    /// Checks a write that was encoded by another member, whose build may differ. A log entry that cannot be
-    /// applied would stop every member, again after each start. Returns the write's deadline, and whether it
-    /// has a nonce.
+    /// Validates a write that was encoded by another member, whose build may differ. A log entry that cannot be applied would
+    /// stop every member, and would do so again after each restart. Returns the write's deadline, and whether it has a nonce.
     async fn check_request(
         state: &ReplicatedState,
         proposal: &Proposal,
@@ -87,13 +85,15 @@ impl ForwardedRequests {
         }
         let logged = decode_request(proposal).map_err(|error| refusal(error.to_string()))?;
         let (request, trailer) = (&logged.request, logged.trailer);
-        // The leader appends these fields itself, and no member could decode an entry that has them twice.
+        // Refuse a request that already has a time or a salt. The leader appends these fields itself, and no member could decode
+        // an entry that has them twice.
         if trailer.proposed_at_ms != 0 || trailer.salt != 0 {
             return Err(refusal("it has a time, which only the leader may set".to_owned()));
         }
         let checked = match trailer.original_bytes {
             0 => request.validate(),
-            // The expanded copy is dropped before any wait, because it can be far longer than the message.
+            // Decompress the request to validate it. The decompressed copy can be far larger than the message, so it is dropped
+            // before any wait.
             _ => compression::expand(logged.clone()).map_err(|error| refusal(error.to_string()))?.validate(),
         };
         checked.map_err(|error| refusal(error.to_string()))?;
@@ -189,7 +189,7 @@ impl ForwardHandler for ForwardedRequests {
     }
 
     async fn join(&self, call: JoinCall) -> Result<NodeId, ClusterError> {
-        // Joining again with the same ticket changes nothing.
+        // The request is safe to send again, because joining again with the same ticket changes nothing.
         let repeatable = true;
         // Assigning an ID takes one write, but adding a member also waits for it to catch up.
         let bound_ms = match call.info {

@@ -1,4 +1,5 @@
-//! Serves clients' reads and writes of keys, within the limits on requests and memory, and as far as the cluster version allows.
+//! Serves clients' reads and writes of keys. It enforces the limits on requests and memory, and refuses features that the
+//! cluster version does not support yet.
 
 use std::borrow::Borrow;
 use std::pin::pin;
@@ -36,12 +37,12 @@ use crate::{deadline, deadline_of, left, millis};
 /// Replies up to this length reserve no memory, because an HTTP/2 stream takes about as much memory by itself.
 const UNCOUNTED_MAX_BYTES: usize = 4 * 1024;
 
-/// Time that a stale read waits for the leader's commit index after a restart. Liveness probes use stale reads, and often allow
-/// only a second.
+/// After a restart, a stale read waits at most this long for the leader's commit index. The wait is short, because liveness
+/// probes use stale reads, and often allow only a second.
 const RESTART_LEADER_WAIT_MS: u64 = 500;
 
-/// Serves the reads and writes of this node's clients. The caller holds the memory for the operations of a transaction
-/// ([`ReplyMemory::reserve_operations`]).
+/// Serves the reads and writes of this node's clients. For a transaction, the caller must first reserve the memory of its
+/// operations ([`ReplyMemory::reserve_operations`]).
 pub struct KvService {
     replica: Arc<Replica>,
     state: Arc<ReplicatedState>,
@@ -73,7 +74,8 @@ impl KvService {
         self.backups.begin(origin, Some(revision), format).await
     }
 
-    /// Reads the leases, users, roles and clients linearizably. They are left out if they have the checksum `known`.
+    /// Reads the catalog (the leases, users, roles and clients) linearizably. If its checksum equals `known`, the caller already
+    /// has it, and the reply leaves the contents out.
     ///
     /// # Errors
     /// Those of a read.
@@ -94,7 +96,7 @@ impl KvService {
         Self { backups: Backups::new(state.clone()), replica, state, leader_reads, replies, steps }
     }
 
-    /// The limits of the requests that this node accepts.
+    /// The limits, such as on size, that a request must meet for this node to accept it.
     pub fn limits(&self) -> limits::RequestLimits {
         self.replica.limits
     }
@@ -169,7 +171,8 @@ impl KvService {
         Ok(Answer { revision, effect, ..answer.await.map_err(|error| effect.blame(error))? })
     }
 
-    /// Replaces the error for an exceeded limit of cluster version 1 with one that says that the request needs version 2.
+    /// Makes an error more helpful if the request has exceeded a limit of cluster version 1. The new error says that the request
+    /// needs cluster version 2.
     fn blame_version(&self, error: KvError, request: &Request) -> KvError {
         let is_of_limit = matches!(
             error,
@@ -209,7 +212,7 @@ impl KvService {
         let bytes = prost::Message::encoded_len(&reply);
         let reserved = match reserved {
             _ if bytes <= UNCOUNTED_MAX_BYTES => None,
-            // The write has taken effect, so its reply is sent also if memory stays short.
+            // The write has already taken effect, so its reply is sent even if no memory can be reserved for it.
             None => replies.small.reserve(bytes).await.ok(),
             reserved => reserved,
         };
@@ -217,7 +220,8 @@ impl KvService {
         Ok((index, WriteReply { reply, share }))
     }
 
-    /// Waits until this node's state may answer a query. If this node lags, it returns the leader's answer instead.
+    /// Waits until this node's state is recent enough to answer a query, and returns `None`. If this node lags, it also asks the
+    /// leader, and may return the leader's answer instead.
     async fn await_readable(
         &self,
         is_serializable: bool,
@@ -227,8 +231,9 @@ impl KvService {
         if is_serializable {
             self.ensure_readable()?;
             self.ensure_caught_up_since_start().await?;
-            // If a client has got a revision that this node has not applied, the read waits for it or asks the leader, so that
-            // revisions do not go back. A node that is cut off from the leader serves its older state anyway.
+            // This node may have returned a revision to a client that it has not applied itself yet. The read then waits for
+            // that revision or asks the leader, so that the client never sees revisions go back. A node that is cut off from the
+            // leader serves its older state anyway.
             let Some(shown) = self.state.lag.returned_but_unapplied() else { return Ok(None) };
             return Box::pin(async {
                 let here = tokio::time::timeout(left(until), self.state.lag.applied_or_cut_off(shown));
@@ -251,7 +256,8 @@ impl KvService {
 
     /// Asks the leader to begin a query, and to return its first keys. Returns `None` if no usable answer arrives.
     async fn ask_leader(&self, query: &Query, until: Instant) -> Option<LeaderResult<Answer>> {
-        // This permit is held until the response's memory is reserved, which limits the number of responses without a reservation.
+        // Hold this permit until memory is reserved for the leader's response. That limits how many responses are in memory
+        // without a reservation.
         let _turn = self.leader_reads.begins.acquire().await.ok()?;
         let found = match self.leader_reads.begin(SentQuery::of(query.clone())?, until).await? {
             Ok(found) => found,
@@ -275,7 +281,9 @@ impl KvService {
         if !self.replica.is_recovered() {
             return Err(self.replica.with_own_cause(status::not_recovered(&self.replica)));
         }
-        // Raft adopts the membership of a snapshot before the state has installed it.
+        // A node that has applied nothing may answer only in a new cluster. A later membership shows that the cluster has a
+        // history, even if the state is empty: Raft adopts the membership of a snapshot before the state has installed that
+        // snapshot.
         let has_history = |metrics: &observe::Metrics| {
             metrics.membership_config.log_id().as_ref().is_some_and(|log_id| log_id.index() > 0)
                 // Indexes 0 and 1 hold no keys: they are a new cluster's membership and its first leader's empty entry.
@@ -301,13 +309,13 @@ impl KvService {
         }
     }
 
-    /// [`Self::answer`] for a query that may have very many operations, and so must not be copied.
+    /// Like [`Self::answer`], for a query that may have very many operations, and so must not be cloned.
     pub(super) async fn answer_txn(&self, query: Query) -> Result<Answer, KvError> {
         self.answer(Arc::new(query), deadline()).await
     }
 
-    /// Begins a query on this node's state, and leaves the keys of a long result to be read later. If no memory is free for the
-    /// response, the query is repeated after memory has been reserved.
+    /// Runs a query on this node's state. For a long result, the answer holds only the first keys, and the rest are read later.
+    /// If no memory is free for the response, the query is repeated after memory has been reserved.
     async fn answer(
         &self,
         query: impl Borrow<Query> + Clone + Send + Sync + 'static,
@@ -332,7 +340,8 @@ impl KvService {
     }
 }
 
-/// The transaction of a request that need not enter the log. One with a session is logged, so that a retry gets the same reply.
+/// Returns the request's transaction if it only reads, and so need not enter the log. A request with a session always enters the
+/// log, so that a retry gets the same reply.
 fn as_read(request: &mut Request) -> Option<&mut TxnRequest> {
     match &mut request.op {
         Some(Op::Txn(txn)) if request.session.is_none() && txn.only_reads() => Some(txn),
@@ -356,7 +365,8 @@ impl KeyValueStore for KvService {
         if let Some(txn) = as_read(&mut request) {
             let answer = Box::pin(self.read_txn(txn.clone())).await?;
             match Box::pin(answer.into_whole()).await {
-                // The transaction goes through the log instead, where ranges that are too large are truncated.
+                // A range is too large for the reply. Fall through and run the transaction through the log, which truncates such
+                // ranges instead of failing.
                 Err(KvError::RangeTooLarge { .. }) if request.cuts_ranges => {}
                 whole => return whole.map(reply_of_txn),
             }
@@ -380,7 +390,8 @@ impl KeyValueStore for KvService {
                 let views = &self.state.router.views;
                 views.note_stale_read();
                 views.note_own_confirmation().await;
-                // What is applied after this moment can only make the answer fresher.
+                // Take the state's freshness before running the query. Entries that are applied in between can only make the
+                // answer fresher than reported.
                 (Some(views.fresh_at()), self.answer(query, until).await?)
             }
             None => (None, self.answer(query, until).await?),

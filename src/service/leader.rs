@@ -98,8 +98,8 @@ impl Leader {
         }
     }
 
-    /// Proposes a write. It adds the current time, unless an applied entry already carries the current
-    /// second.
+    /// Proposes a write, and stamps it with the current time. The stamp is left out if an entry with a time in the current
+    /// second has already been applied.
     async fn write_with_time(
         &self,
         mut proposal: Proposal,
@@ -120,8 +120,8 @@ impl Leader {
     /// node that forwarded the read, with its vote.
     pub(super) async fn read_index_here(&self, asker: Option<(NodeId, Vote)>) -> Attempt<u64> {
         let (Replica { raft, timings, .. }, read_quorum) = (&*self.replica, &self.read_quorum);
-        // Raft checks that this node leads and that a majority answered within the lease. The voters then confirm it for
-        // this read.
+        // openraft only checks that this node leads, and that a majority has answered within the leader's lease. Afterwards,
+        // `read_quorum` asks the voters to confirm the leadership for this read.
         let within_lease = LinearizerOption::new(None, false);
         let read_log_id = match raft.get_read_linearizer(within_lease).await {
             Ok(linearizer) => linearizer.read_log_id(),
@@ -150,8 +150,8 @@ impl Leader {
         }
     }
 
-    /// Returns once this node has been without a quorum for twice `quorum_lost_after_ms`: `route` needs the
-    /// first half to notice, and the majority gets the second half to come back.
+    /// Returns once this node has been without a quorum for twice `quorum_lost_after_ms`. It takes `observe::route` the first
+    /// half of that time to notice the loss. The second half gives the majority time to come back.
     pub(super) async fn quorum_lost(&self) {
         let patience = Duration::from_millis(self.replica.timings.quorum_lost_after_ms());
         let mut since = None;

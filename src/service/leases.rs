@@ -20,7 +20,8 @@ use crate::{deadline, kv_error, left, millis, unreadable};
 /// How long a revocation waits for the leader to delete the lease's remaining keys. Each log entry deletes about a million.
 const REVOCATION_TIMEOUT_MS: u64 = 4 * limits::LARGE_DELETE_TIMEOUT_MS;
 
-/// The least memory that a key counts for if a lease's keys are written as JSON, because each of them becomes a value of its own.
+/// The least memory that is assumed for each key when a lease's keys are written as JSON. Even a short key takes this much,
+/// because each key becomes a separate JSON value.
 const JSON_KEY_MIN_BYTES: usize = 32;
 
 /// The details of a lease that a client receives.
@@ -56,8 +57,9 @@ async fn renew(router: Arc<Router>, ids: Vec<i64>) -> Result<Vec<u64>, KvError> 
     }
 }
 
-/// Each time this node has loaded leases from its disk or a snapshot, asks the leader how long they have gone without a renewal.
-/// Otherwise members that restart in turn would keep an abandoned lease alive. It ends when the router is dropped.
+/// Asks the leader how long each lease has gone without a renewal, whenever this node has loaded the leases from its disk or
+/// from a snapshot. Loading restarts their timers, so members that restart in turn would otherwise keep an abandoned lease
+/// alive. Runs until the router is dropped.
 pub(super) async fn learn_idle_times(router: Weak<Router>) {
     while let Some(router) = router.upgrade() {
         let replica = &router.replica;
@@ -134,7 +136,8 @@ impl Leases {
         Err(KvError::RangeTooLarge { max_bytes: *lease_keys_max_bytes })
     }
 
-    /// Refuses to write a lease's encoded keys as JSON if they are too many for that. JSON takes several times their memory.
+    /// Checks that a lease's keys are small enough in total to be written as JSON, which takes several times the memory of
+    /// `encoded_keys`.
     ///
     /// # Errors
     /// [`KvError::RangeTooLarge`].
@@ -147,8 +150,8 @@ impl Leases {
         Ok(())
     }
 
-    /// Returns enough of a lease's keys to decide whether permissions for `ranges` cover all of them. It reads this node's state,
-    /// which may lag.
+    /// Returns a sample of a lease's keys for a permission check. The sample is enough to decide whether all keys of the lease
+    /// lie within the permitted `ranges`. It comes from this node's state, which may lag.
     ///
     /// # Errors
     /// [`KvError`], if the disk fails or hangs.
@@ -159,8 +162,9 @@ impl Leases {
             .map_err(unreadable)
     }
 
-    /// Waits until the leader has deleted the remaining keys of a lease whose revocation began at `revoked_at`, and returns a
-    /// revision without them. The caller must not revoke again instead, because that could end a new lease with the same ID.
+    /// Waits until the leader has deleted the remaining keys of a lease whose revocation began at `revoked_at`. Returns a
+    /// revision at which all those keys are gone. The caller must use this wait instead of revoking the lease again, because a
+    /// second revocation could end a new lease with the same ID.
     ///
     /// # Errors
     /// [`KvError::OutcomeUnknown`], if this node has not applied the end of the lease in time.
@@ -170,7 +174,8 @@ impl Leases {
             while reader.revision() < revoked_at || reader.leases().is_ending(id) {
                 tokio::time::sleep(Duration::from_millis(timings.heartbeat_interval_ms)).await;
             }
-            // The table of lease timers sees an applied entry a moment before readers of keys do, so wait for them too.
+            // The lease's timer disappears a moment before readers can see that its keys are deleted. So catch up once more,
+            // until the deletion is visible.
             self.state.catch_up().await
         };
         match tokio::time::timeout(Duration::from_millis(REVOCATION_TIMEOUT_MS), ended).await {

@@ -1,15 +1,14 @@
-//! The services of a member on top of Raft. [`Services::start`] builds each from those below it.
+//! The services that a member provides on top of Raft. [`Services::start`] builds them in order, each from the lower-level ones.
 //!
-//! Every member takes every request. A request that needs the leader is forwarded to it, and sent again while
-//! that is certain to be harmless. The services must never send a write twice that could take effect twice,
-//! and never answer a linearizable read from a state that may lack committed writes.
+//! Every member takes every request. A request that needs the leader is forwarded to it, and sent again while that is certain to
+//! be harmless. The services must never send a write twice that could take effect twice, and never answer a linearizable read
+//! from a state that may lack committed writes.
 //!
 //! # Invariants
-//! - A request ends within [`limits::REQUEST_TIMEOUT_MS`], a membership change within
-//!   [`limits::MEMBERSHIP_TIMEOUT_MS`], and one that may delete many keys within
-//!   [`limits::LARGE_DELETE_TIMEOUT_MS`]. A wait for memory, and the steps of a long reply, have their own
-//!   limits.
-//! - A write without a session is delivered at most once.
+//! - A request ends within [`limits::REQUEST_TIMEOUT_MS`], a membership change within [`limits::MEMBERSHIP_TIMEOUT_MS`], and a
+//!   write that may delete many keys within [`limits::LARGE_DELETE_TIMEOUT_MS`]. A wait for memory, and the steps of a long
+//!   reply, have their own limits.
+//! - A write without a session, by which a retry would be recognized, is delivered at most once.
 //! - A forwarded request is never forwarded again.
 
 #[cfg(not(madsim))]
@@ -92,7 +91,7 @@ pub struct ServiceParts {
     pub control: Option<Arc<dyn ControlPlane>>,
     /// What this node knows of its leader and of elections, including how old its applied state may be.
     pub consensus: Arc<ConsensusState>,
-    /// Confirms this node's leadership for each round of reads.
+    /// Confirms with a majority that this node leads, once for each batch of linearizable reads.
     pub read_quorum: ReadQuorum,
     /// The health of this node's disk.
     pub disk: Arc<DiskHealth>,
@@ -104,7 +103,7 @@ pub struct ServiceParts {
     pub memory: MemorySizes,
 }
 
-/// The services of one member, from the lowest to the highest. Clones share them.
+/// The services of one member. The fields are ordered from the lowest layer to the highest. Clones share the services.
 #[derive(Clone)]
 pub struct Services {
     /// This member's Raft node, state and disk.
@@ -117,7 +116,7 @@ pub struct Services {
     pub reconfiguration: Arc<Reconfiguration>,
     /// Runs requests, and makes reads linearizable.
     pub state: Arc<ReplicatedState>,
-    /// Reads through the leader while this member lags.
+    /// Sends reads to the leader while this member's own state lags.
     pub leader_reads: Arc<LeaderReads>,
     /// Serves clients' reads and writes of keys, and backups.
     pub kv: Arc<KvService>,
@@ -208,7 +207,8 @@ impl Services {
             state: state.clone(),
             audit: audit.clone(),
             offload: Default::default(),
-            // This is half of what one member may hold of small or of large request bodies.
+            // A member's memory for request bodies has one half for small bodies and one for large ones. The requests in flight
+            // from one stream of another member may take half of such a share.
             in_flight_max_bytes: memory.input_bytes / 4,
             reads,
         };

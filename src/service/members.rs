@@ -57,8 +57,8 @@ impl RaftCluster {
         Self { replica: state.replica.clone(), state, metadata, own, founding: None }
     }
 
-    /// Marks this node as one that bootstraps together with others or joins a cluster. It then refuses
-    /// `init`, and its status shows `progress`.
+    /// Configures the controller for a node that bootstraps together with others, or joins a cluster. Such a node refuses
+    /// `init`, and its status shows the message in `progress`.
     #[must_use]
     pub fn with_bootstrap_status(self, progress: BootstrapStatus) -> Self {
         Self { founding: Some(progress), ..self }
@@ -78,7 +78,8 @@ impl RaftCluster {
             if observe::is_initialized(&observe::metrics(&self.replica.raft)) {
                 return Err(ClusterError::AlreadyInitialized { node_id: own.node_id });
             }
-            // The id is on disk before the cluster exists. After a crash in between, it is used again.
+            // Store the cluster ID on disk before the cluster is created. After a crash between these two steps, the next
+            // bootstrap reuses the stored ID.
             let metadata = self.metadata.clone();
             let adopted = runtime::blocking(move || metadata.adopt_cluster_id(cluster_id)).await;
             let storage = |reason: String| KvError::Storage { reason };
@@ -120,9 +121,9 @@ impl RaftCluster {
                 self.ensure_cluster_id_is_unshared(cluster_id)?;
             }
             self.bootstrap(cluster_id.unwrap_or_else(ClusterId::random), Vec::new()).await?;
-            // Wait until the first entry is committed, so that the caller's next request succeeds. After a
-            // timeout the cluster still exists, and an error would suggest otherwise. So the caller gets the
-            // status, which says what the node waits for.
+            // Wait until the first entry is committed, so that the caller's next request succeeds. A timeout is not returned as
+            // an error, because the cluster has been created anyway. The caller gets the status instead, which says what the
+            // node waits for.
             if let Err(error) = self.state.await_linearizable(deadline()).await {
                 tracing::warn!("the cluster is initialized, but does not serve requests yet: {error}");
                 return Ok(self.status());
@@ -135,8 +136,8 @@ impl RaftCluster {
         })
     }
 
-    /// Refuses to bootstrap with a stored cluster ID that may have come from another member, because two
-    /// clusters would then share it. If this node knows no peers, the ID is left over from its own
+    /// Checks that the stored cluster ID did not come from another member, because a bootstrap would then create a second
+    /// cluster with that ID. The ID is safe to use if this node knows no peers: it is then left over from this node's own
     /// interrupted bootstrap.
     fn ensure_cluster_id_is_unshared(&self, cluster_id: ClusterId) -> Result<(), ClusterError> {
         let replica = &self.replica;
@@ -169,8 +170,8 @@ impl RaftCluster {
         let raft = &self.replica.raft;
         let known = || observe::with_metrics(raft, membership::current);
         if self.replica.is_removed() && !self.replica.is_replaced() {
-            // The leader disconnects a removed node at once, so the reply to its own removal may not reach
-            // it. Whether any other part of the change was made cannot be known here.
+            // If the change removes this node, the reply may never arrive, because the leader disconnects a removed node at
+            // once. This node then cannot know whether the other parts of the change were made.
             let own = BTreeSet::from([self.replica.node_id()]);
             let is_all = change.voters.is_none() && change.remove == own;
             return is_all.then(|| known().without(&own));
@@ -231,7 +232,8 @@ impl ClusterController for RaftCluster {
 
     async fn replace(&self, old: NodeId, new: Peer) -> Result<MembershipChanged, ClusterError> {
         let new_id = new.node_id;
-        // The membership must be current, because the new node becomes a voter only if the old member is one.
+        // Catch up with the leader first. The new node is promoted only if the old member is a voter, and that must be decided
+        // from the current membership.
         self.state.await_linearizable(deadline()).await?;
         let look = |metrics: &Metrics| {
             let membership = &metrics.membership_config;

@@ -1,7 +1,7 @@
 //! Runs CPU-heavy futures on blocking threads, so that they do not delay the runtime's tasks.
 //!
-//! Decoding, checking and answering a transaction with many operations takes hundreds of milliseconds, in several stretches
-//! between its waits. A node may have one thread for all tasks, which also sends its heartbeats.
+//! Decoding, checking and answering a transaction with many operations takes hundreds of milliseconds of CPU time, spread over
+//! several polls. A node may have only one thread for all of its tasks, including the task that sends heartbeats.
 //!
 //! # Invariants
 //! A future occupies a thread only while it is polled. Its timers and the tasks that it spawns stay on the node's runtime.
@@ -17,7 +17,8 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::sync::{Notify, Semaphore};
 
-/// Futures of one queue that are polled at a time. More would take the cores of a small machine from its tasks.
+/// The most futures of one `Offload` queue that are polled at a time. With more, a small machine would have no core left for the
+/// runtime's tasks.
 const POLLS_MAX_COUNT: usize = 2;
 
 /// A queue of futures that take turns on blocking threads.
@@ -33,8 +34,8 @@ impl Default for Offload {
 }
 
 impl Offload {
-    /// Polls `future` on blocking threads. Its panic reaches the caller, and it is dropped if the caller gives up. The returned
-    /// future is boxed, so that it does not enlarge the futures of requests that offload nothing.
+    /// Polls `future` on blocking threads. If `future` panics, the panic reaches the caller. If the caller gives up, `future` is
+    /// dropped. The returned future is boxed, so that it does not enlarge the futures of requests that offload nothing.
     ///
     /// # Errors
     /// [`KvError::Stopping`] if the runtime is shutting down.
@@ -64,7 +65,7 @@ impl Offload {
     }
 }
 
-/// Remembers a wake-up, also one that arrives during the poll.
+/// A waker that remembers that it was woken, even if that happens while the future is being polled.
 #[derive(Default)]
 struct Woken(Notify);
 

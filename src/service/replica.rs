@@ -34,7 +34,8 @@ use self::own_findings::OwnFindings;
 use self::reports::Reports;
 use crate::{deadline, millis, stopping, unreadable};
 
-/// How long a follower waits to read its current vote from Raft, before it sends its request to the leader without the vote.
+/// How long a follower waits to read its current vote from Raft. It sends the vote along with a request to the leader, to count
+/// towards confirming that leader. After this time it sends the request without the vote.
 const OWN_VOTE_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The name under which this node files its findings about rolled-back disks and diverged logs.
@@ -59,9 +60,10 @@ pub struct Replica {
     pub(super) removed: AtomicBool,
     /// Set once a leader has answered that this node's ID was removed.
     pub(super) is_told_removed: AtomicBool,
-    /// Set while this node knows that a recovery has replaced its cluster (the finding [`CLUSTER_REPLACED`]).
+    /// Set while this node knows that a recovery has created a new cluster in place of this node's cluster. The finding
+    /// [`CLUSTER_REPLACED`] reports that.
     pub(super) replaced: AtomicBool,
-    /// Each member's start count in the state, and when this node first saw that count.
+    /// For each member: how often it has started according to the replicated state, and when this node first saw that count.
     pub(super) starts: Mutex<BTreeMap<NodeId, (u64, tokio::time::Instant)>>,
     /// How far this machine has got in joining its cluster.
     pub(super) entry: Mutex<aspen_membership::entry::State>,
@@ -95,8 +97,8 @@ impl Replica {
             let wait = raft.wait(None);
             let caught_up = wait.metrics(
                 |metrics| {
-                    // Entries that the leader lacks are truncated, so the last index at startup may never be
-                    // applied.
+                    // The log may get shorter, because entries that the leader lacks are truncated. So wait only for the part of
+                    // the log at startup that still exists.
                     let target = last_at_start.min(metrics.last_log_index);
                     metrics.cluster_committed.as_ref().map(|log_id| log_id.index()) >= target
                         && metrics.last_applied.as_ref().map(|log_id| log_id.index()) >= target
@@ -114,12 +116,14 @@ impl Replica {
     }
 
     pub(crate) fn route(&self) -> Route {
-        // A node that was excluded as rolled back or diverged may still be the leader in Raft's metrics, if it is the only voter.
+        // A node that was excluded from the cluster, because its disk was rolled back or its log has diverged, must not act as
+        // the leader. Raft's metrics may still show it as the leader if it is the only voter.
         if self.consensus.gate.is_excluded() {
             return Route::NoLeader("this node takes no part in its cluster".to_owned());
         }
         observe::with_metrics(&self.raft, |metrics| {
-            // A deposed leader whose disk hangs cannot note the new term, and goes on calling itself leader.
+            // Prefer a leader that was heard in a later term over Raft's metrics. If this node was deposed while its disk hangs,
+            // Raft cannot store the new term, and still shows this node as the leader.
             match self.consensus.leader_after(metrics.current_term) {
                 Some(leader) if leader != metrics.id => Route::Remote(leader),
                 _ => observe::route(metrics, &self.timings),
@@ -137,7 +141,8 @@ impl Replica {
         &self.disk
     }
 
-    /// How much older this node's state is than the leader's last known confirmation by a majority.
+    /// How far this node's state lags: the time from when it was last known to be current to when a majority last confirmed the
+    /// leader.
     pub fn lag(&self) -> std::time::Duration {
         self.consensus.lag(self.reader.applied_index())
     }
@@ -177,7 +182,7 @@ impl Replica {
             // A majority has answered in the second half of the request.
             return confirmed_at.is_some_and(|at| millis(at.elapsed()) < limits::REQUEST_TIMEOUT_MS / 2);
         }
-        // A leader's heartbeats alone prove no quorum.
+        // A leader without a majority may still send heartbeats, so recent heartbeats alone do not prove a quorum.
         let is_recent = |silent| millis(silent) < self.timings.election_timeout_min_ms;
         self.reader.applied_index() > applied_index && self.consensus.last_heard().is_some_and(is_recent)
     }
@@ -193,11 +198,12 @@ impl Replica {
         }
     }
 
-    /// This node's ID and current vote, if it follows another node. With them, the node counts towards the
-    /// majority that confirms the leader for the requests that began before this call.
+    /// Returns this node's ID and current vote, if it is a follower. They are sent along with requests to the leader, which then
+    /// counts this node towards the majority that confirms its leadership. That is valid only for requests that began before
+    /// this call.
     pub(crate) async fn vote_as_follower(&self) -> Result<Option<(NodeId, Vote)>, KvError> {
-        // Until the guard has checked with the other members, this node's disk may be rolled back, and its
-        // stored vote outdated.
+        // A starting node first checks with the other members that its disk was not rolled back. Until then its stored vote may
+        // be outdated, so it is not returned.
         if !matches!(self.route(), Route::Remote(_)) || self.consensus.gate.stage().waits() {
             return Ok(None);
         }
@@ -215,7 +221,8 @@ impl Replica {
         observe::with_metrics(&self.raft, |metrics| metrics.id)
     }
 
-    /// The name of a member. Below cluster version 4 the state has none, so reports and the configured member list are searched too.
+    /// The name of a member. Below cluster version 4 the replicated state stores no names, so the members' reports and the
+    /// configured member list are searched too.
     pub fn name_of(&self, node_id: NodeId) -> Option<String> {
         let own = self.declarations.own();
         let key = observe::with_metrics(&self.raft, |it| {
@@ -230,7 +237,8 @@ impl Replica {
         names.into_iter().flatten().find(|name| !name.is_empty())
     }
 
-    /// Whether an operator has removed a key, and has not admitted it again, as of this node's state.
+    /// Whether, according to this node's state, an operator has removed the member with this public key, and has not admitted
+    /// the key again.
     ///
     /// # Errors
     /// If a row is corrupt.
@@ -241,11 +249,13 @@ impl Replica {
         Ok(!is_released && !is_joining && !self.declarations.own().lost.contains(&former))
     }
 
-    /// Turns `NoQuorum` into `MemberRefused` if the members refuse this node, or adds the reason why this node is isolated.
+    /// Makes a `NoQuorum` error more precise if the cause lies with this node. If the other members refuse this node, it becomes
+    /// `MemberRefused`. Otherwise any known reason why this node is isolated is added to it.
     pub(crate) fn with_own_cause(&self, error: KvError) -> KvError {
         let KvError::NoQuorum { waited_ms, reason } = error else { return error };
         let peers = &self.peers;
-        // `NoQuorum` advises `recover`, which would make a second cluster of this node's old data.
+        // A refused node must not return `NoQuorum`. That error advises the operator to run `recover`, which would create a
+        // second cluster from this node's outdated data.
         if let Some(reason) = peers.refusal() {
             return KvError::MemberRefused { node_id: self.node_id(), reason };
         }
@@ -254,8 +264,9 @@ impl Replica {
         KvError::NoQuorum { waited_ms, reason }
     }
 
-    /// Sets `follows_version_2` on a request whose effect depends on it, if the cluster has version 2 or the
-    /// request needs that version anyway.
+    /// Chooses whether the request is applied by the rules of cluster version 2, which decide how much it may delete, compare,
+    /// restore and purge. It sets `follows_version_2` if these rules matter for the request, and either the cluster has version
+    /// 2 or the request needs that version anyway.
     pub(crate) fn choose_rules(&self, request: &mut Request) -> Result<(), KvError> {
         let do_matter =
             !matches!(request.op(), Op::LeaseGrant(_) | Op::Auth(_) | Op::Admission(_) | Op::Noop(_));
@@ -286,8 +297,8 @@ impl Replica {
         new
     }
 
-    /// Fails if this node was removed or excluded, or its cluster was replaced. Its state no longer advances
-    /// then, so even stale reads are refused.
+    /// Fails if this node was removed, was excluded as rolled back or diverged, or belongs to a cluster that a recovery has
+    /// replaced. Its state no longer advances then, so even stale reads are refused.
     pub(crate) fn ensure_member(&self) -> Result<(), KvError> {
         if self.is_replaced() {
             let reason =
@@ -344,7 +355,8 @@ impl Replica {
         KvError::DiskFull { node_id: self.node_id(), free_bytes, kept_bytes, needed_bytes }
     }
 
-    /// Lists the members, each with its admission record from the state, if it has one yet.
+    /// Lists the current members. Each comes with the record of its admission from the replicated state, or `None` if that is
+    /// not recorded yet.
     pub(crate) fn recorded_members(&self) -> Result<Vec<(NodeId, Option<Admitted>)>, StateError> {
         let known = self.reader.admitted()?;
         Ok(observe::with_metrics(&self.raft, |metrics| {
@@ -357,8 +369,9 @@ impl Replica {
         }))
     }
 
-    /// Notes the members' start counts in the state, and returns the time since this node last saw one change. Followers call it
-    /// too, so that a change of leader does not restart the wait of `raft.version_raised_after_ms`.
+    /// Returns the time since this node last saw a member restart. It detects restarts by comparing the members' start counts in
+    /// the replicated state with those of the previous call. Followers call it too, so that a change of leader does not restart
+    /// the wait of `raft.version_raised_after_ms`.
     pub(crate) fn observe_starts(&self) -> Duration {
         let mut seen = self.starts.lock().expect("no code panics while it holds this lock");
         let now = tokio::time::Instant::now();

@@ -1,4 +1,4 @@
-//! One attempt to have the leader serve a request, and when another one is harmless.
+//! The outcome of one attempt to have the leader serve a request, and the rules for when a retry is harmless.
 
 use std::time::Duration;
 
@@ -7,8 +7,8 @@ use tokio::time::Instant;
 
 use crate::REQUEST_RETRY_INTERVAL_MS;
 
-/// Time for which a membership change is tried again while another one is in progress. A new member serves a moment before
-/// the leader has seen it catch up, and its operator may promote it right then.
+/// How long a membership change is retried while another change is in progress. For example, an operator may promote a new
+/// member as soon as it serves, which is a moment before the leader has seen it catch up and has finished adding it.
 const OTHER_CHANGE_TIMEOUT_MS: u64 = 2_000;
 
 /// Pause before a membership change is retried while another is in progress. Each attempt is logged, and may connect to a new member.
@@ -54,8 +54,8 @@ impl<T> Attempt<T> {
     }
 }
 
-/// Tracks the attempts of one request until its timeout. A request that reaches no leader for [`limits::REQUEST_TIMEOUT_MS`] ends
-/// then, even if its own timeout is longer.
+/// Tracks the attempts of one request until its timeout. If no attempt reaches a leader for [`limits::REQUEST_TIMEOUT_MS`], the
+/// request fails, even if its own timeout is longer.
 pub(super) struct Retry {
     bound_ms: u64,
     ends_at: Instant,
@@ -124,12 +124,12 @@ impl Retry {
         left_ms > OTHER_CHANGE_TIMEOUT_MS && self.bound_ms.saturating_sub(left_ms) < OTHER_CHANGE_TIMEOUT_MS
     }
 
-    /// Returns the error for the whole request: the refusal itself, or an unknown outcome if an earlier
-    /// attempt may have taken effect despite it.
+    /// Returns the error to report after the last attempt was refused with `error`. That is `error` itself, or an unknown
+    /// outcome if an earlier attempt may nevertheless have taken effect.
     pub(super) fn refusal(&self, error: ClusterError) -> ClusterError {
-        // These refusals describe the cluster as it is now. An earlier attempt may have been applied before
-        // the session was forgotten, the disk filled up, permissions were changed, a node was removed, refused
-        // or stopped, or an older leader was elected.
+        // A transient refusal describes the cluster only as it is now, so it does not rule out that an earlier attempt was
+        // applied. Since that attempt, the session may have been forgotten, the disk filled up, permissions changed, a node
+        // removed, refused or stopped, or a leader with an older build elected.
         let is_transient = matches!(&error, ClusterError::Kv(error) if error.is_transient());
         let says_nothing_of_earlier_ones = is_transient
             || matches!(

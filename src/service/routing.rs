@@ -1,4 +1,5 @@
-//! Takes a write or a request for a read index from any member to the leader, and waits until this member has applied it.
+//! Routes writes and requests for a read index from any member to the leader. It then waits until this member has applied the
+//! write or reached the read index.
 
 pub mod abandoned;
 pub(crate) mod distant_writes;

@@ -1,12 +1,16 @@
-//! Heartbeats and elections, at the times that openraft's fixed settings cannot express.
+//! Triggers heartbeats and elections with timings that openraft's settings cannot express.
 //!
-//! openraft has one setting for the interval of heartbeats and for their timeout, and campaigns only a whole election timeout
-//! after the leader's lease has ended. Here, heartbeats are sent more often than they time out, and a follower campaigns at the
-//! end of the lease if its link has been steady. On a link with long gaps it waits longer, up to openraft's own timer.
+//! openraft has a single setting for both the interval and the timeout of heartbeats. It also campaigns only a whole election
+//! timeout after the leader's lease has ended (the lease is the time after a leader's last message in which a follower refuses
+//! to vote for others).
+//!
+//! This module sends heartbeats more often than they time out. It lets a follower campaign as soon as the lease ends, if the
+//! leader's messages have been arriving steadily. If they have had long gaps, the follower waits longer, up to openraft's own
+//! timer.
 //!
 //! # Invariants
-//! An election that this module starts begins with a pre-vote, so it succeeds only if a majority has not
-//! heard the leader for a lease.
+//! An election that this module starts begins with a pre-vote, so it succeeds only if a majority has not heard the leader for
+//! the length of a lease.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -23,11 +27,12 @@ use crate::replica::Replica;
 /// A leader counts as unresponsive after this multiple of the longest recent gap between its messages.
 const GAPS_UNTIL_ELECTION: u32 = 3;
 
-/// Heartbeat intervals for which a node must have measured the gaps between the leader's messages before they set its election timeout.
+/// For how many heartbeat intervals a node must have measured the gaps between the leader's messages, before it derives its
+/// election timeout from those gaps.
 const HEARTBEATS_OBSERVED_MIN_COUNT: u32 = 50;
 
-/// How often a pre-vote is tried in one heartbeat interval. Another voter refuses until its own lease of the
-/// leader has ended.
+/// How often a pre-vote is tried in one heartbeat interval. Retries are needed because each voter refuses the pre-vote until the
+/// leader's lease has also ended by its own clock.
 const PRE_VOTES_PER_HEARTBEAT: u32 = 4;
 
 /// Sends heartbeats while this node leads and reaches a majority, and notices failed leadership transfers and elections. Runs
@@ -75,15 +80,16 @@ pub fn campaign(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
                         consensus.longest_gap(interval * HEARTBEATS_OBSERVED_MIN_COUNT),
                     ),
                 ),
-                // openraft renews the lease of the last leader when it starts, although that leader may be dead.
+                // No leader has been heard since the start, so wait for a whole lease. At startup openraft renews the last
+                // leader's lease, although that leader may be dead.
                 None => (started_at.elapsed(), Duration::from_millis(timings.election_timeout_max_ms)),
             };
             let pause = match unheard {
                 _ if unheard < timeout => timeout - unheard,
                 _ if unheard < openraft_timeout(timings) => {
-                    // A vote that is not committed belongs to an election in progress, which another one
-                    // would abort. Raft's metrics would not show an election whose vote is still being
-                    // written.
+                    // Campaign only if this node's vote is committed. An uncommitted vote means that an election is in progress,
+                    // which a new election would abort. Raft is asked directly, because its metrics do not show a vote that is
+                    // still being written to disk.
                     let follows = raft.with_raft_state(|state| {
                         state.server_state == ServerState::Follower && state.vote_ref().is_committed()
                     });

@@ -1,12 +1,12 @@
 //! Decides whether the cluster version may rise, and explains why not (ADR 0031).
 //!
-//! The version that each member supports is in the replicated state. The member's pin (`cluster_version_max`)
-//! and its timer of the downgrade window are in its reports, because the state may hold nothing that the
-//! previous release cannot read.
+//! The version that each member supports is in the replicated state. Two other inputs come from each member's reports: its
+//! setting `cluster_version_max`, and its timer of the downgrade window (the time after an upgrade in which the old build can
+//! still return). They cannot be in the state, which may hold nothing that the previous release cannot read.
 //!
 //! # Invariants
-//! The version never rises past a pin, nor before this node has a report from each member's last recorded start.
-//! Only `finalize` raises it while a machine heals.
+//! The version never rises past a member's `cluster_version_max`. It does not rise until this node has a report that each member
+//! sent after its last recorded start. While a machine is rejoining under a new ID (healing), only `finalize` raises it.
 
 use std::time::Duration;
 
@@ -29,18 +29,19 @@ const FEATURES: [(ClusterVersion, &str); 6] = [
     (ClusterVersion::FIFTH, "comparison of histories by hash"),
 ];
 
-/// How long a request waits for a new cluster's version to be raised. The leader must first ask for each `cluster_version_max`.
+/// How long a request waits for the leader of a new cluster to raise the cluster version from 1. The leader must first ask every
+/// member for its `cluster_version_max`.
 const FIRST_VERSION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The facts that decide whether the cluster version may rise, as this node knows them.
 pub(super) struct Upgrade {
     pub version: ClusterVersion,
     members: Vec<Member>,
-    /// The downgrade settings of recently removed members, because a machine that rejoins under a new ID is briefly no member.
-    /// Only `finalize` ignores them.
+    /// The downgrade settings of recently removed members. They still count, because a machine that rejoins under a new ID is
+    /// briefly not a member. Only `finalize` ignores them.
     departed: Vec<RollbackTerms>,
-    /// The machines that are expected to rejoin under new IDs, named by their last IDs. This process may never have seen their
-    /// `cluster_version_max`.
+    /// The machines that are expected to rejoin under new IDs, named by their last IDs. They hold the cluster version back,
+    /// because this node may never have seen their `cluster_version_max`.
     healing: Vec<String>,
     has_former_members: bool,
     /// The remaining time of `raft.version_raised_after_ms`, which replaces the downgrade window if it is set.
@@ -92,8 +93,8 @@ impl Upgrade {
         let members = recorded.into_iter().map(|(node_id, known)| {
             let supports = known.map_or(ClusterVersion::FIRST, |known| known.supports);
             let starts = known.map(|known| known.starts);
-            // Older builds declare no downgrade terms, and neither do services without a node, as in the
-            // simulation.
+            // A member with an older build reports no downgrade settings, so the defaults are assumed. The same goes for all
+            // members if the services run outside a full node, as in the simulation.
             let is_older = known.is_some() && supports < ClusterVersion::FOURTH;
             let (terms, answers) = if own.is_some() && node_id == own_id {
                 (own.clone(), true)
@@ -110,7 +111,7 @@ impl Upgrade {
         let members = members.collect::<Vec<_>>();
         let version = replica.cluster_version()?;
         let departed = replica.reports.departed(|id| members.iter().any(|member| member.node_id == id));
-        // Only a cluster at the first version can be new.
+        // Former members matter only for deciding whether the cluster is new, and only a cluster at the first version can be new.
         let has_former_members = version == ClusterVersion::FIRST
             && !replica.reader.former_members().map_err(unreadable)?.is_empty();
         let explicit = replica.timings.version_raised_after_ms.map(Duration::from_millis);
@@ -174,7 +175,8 @@ impl Upgrade {
             && self.members.iter().all(has_run_one_build)
     }
 
-    /// Whether the downgrade window is elapsing: all members are upgraded, and no `cluster_version_max` holds the present version.
+    /// Whether the timer of the downgrade window is running. It runs if all members are upgraded, and no member's
+    /// `cluster_version_max` keeps the cluster at its present version.
     pub fn is_timer_running(&self) -> bool {
         self.allowed().is_some() && self.outdated().is_empty()
     }

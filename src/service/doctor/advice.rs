@@ -1,22 +1,26 @@
-//! Advice on members that fits how the cluster was formed. It must never contradict the leader's reconciler.
+//! The doctor's advice on adding members and bringing them back. The advice depends on whether the cluster was formed from a
+//! list of members or with join tickets. It must never contradict the leader's reconciler, which changes the membership
+//! automatically.
 
 use aspen_model::{Declaration, NodeId};
 
 use super::topology::{Node, Occupant, Topology};
 
-/// The codes by which the reconciler reports a change that it makes or expects.
+/// The codes of the findings with which the leader's reconciler reports a membership change that it makes or expects.
 const CHANGE_CODES: [&str; 4] =
     ["membership_changes", "membership_waits", "member_diverged", "declared_not_member"];
 
 const CONFLICT_ACTION: &str = "it is running, so keep it and its data. If copies of machines run, as in a restore drill, stop all copies first. Then follow `aspen status` on that member and on this node";
 
-/// A single node can still choose how its cluster is formed, and the members of a list can heal.
+/// The advice for adding voters to a cluster of one node. Such a cluster can still choose between a list of members and join
+/// tickets. The advice is a list, because a listed member can rejoin by itself after it has lost its data.
 const GROW_ACTION: &str = "list this machine and two more in `initial_cluster` on all three, and give them the same `cluster_secret_file`. Then restart this node, and start the others";
 
 /// The advice for a cluster that was formed with join tickets.
 const JOIN_ACTION: &str = "add a voter with `aspen ticket new` and `aspen-node --join TICKET`. Unlike a machine in `initial_cluster`, it usually needs a new ticket if it loses its data";
 
-/// The setting that lists the members. A cluster that was formed with tickets has none.
+/// The name of the setting that lists the cluster's members, such as `initial_cluster`. It is `None` for a cluster that was
+/// formed with join tickets.
 fn setting(topology: &Topology<'_>) -> Option<&'static str> {
     topology.voters().filter_map(Node::declaration).find_map(Declaration::setting)
 }
@@ -34,7 +38,8 @@ fn mentions(message: &str, id: NodeId) -> bool {
         .any(|rest| !rest.starts_with(|next: char| next.is_ascii_digit()))
 }
 
-/// Advice on how to add a voter, followed by `more`. If the reconciler reports a change, the text refers to its findings instead.
+/// Advice on how to add a voter, followed by the text `more`. If the leader's reconciler is already changing the membership, or
+/// expects to, the advice only refers to the reconciler's findings.
 pub(super) fn add_voter(topology: &Topology<'_>, more: &str) -> String {
     if reported(topology, &CHANGE_CODES).next().is_some() {
         return "the leader changes the voters by itself. The other findings say what it waits for"
@@ -60,7 +65,8 @@ pub(super) fn bring_back(topology: &Topology<'_>, node: &Node<'_>) -> String {
     let setting = setting(topology).filter(|_| !is_reported(&["member_not_declared"]));
     let first = match (node.occupant(), setting) {
         (None, _) => "start it, or check its network",
-        // A cloned machine has the node ID of its original, so a removal could hit the healthy one of the two.
+        // Never advise removing this member. A cloned machine has the node ID of its original, so the removal could hit
+        // whichever of the two is healthy.
         (Some(Occupant::Conflicting), _) => return CONFLICT_ACTION.to_owned(),
         (Some(Occupant::OtherKey), None) => {
             "if that is its machine, join it again with an empty data directory and a ticket from `aspen ticket new`"

@@ -1,4 +1,5 @@
-//! Finds the member lists and the cluster secrets that differ between members' settings. A member that has none is not compared.
+//! Compares the members' settings, and reports where their member lists or their cluster secrets differ. A member without a list
+//! or a secret is left out of that comparison.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,7 @@ pub(super) fn lists(topology: &Topology<'_>) -> Option<Finding> {
     let difference = |(entry, listed): (String, &Listed)| {
         let (mut with, mut without) = (Vec::new(), Vec::new());
         for (node, list) in lists() {
-            // A list of keys may leave out its own node.
+            // A node that lists the members by public key may omit itself, so that is not reported as a difference.
             let is_own_key = listed.host.is_none() && listed.public_key == node.member.public_key;
             if list.iter().any(|listed| listed.entry() == entry) {
                 with.push(node.named());

@@ -12,13 +12,14 @@ use super::topology::{Fault, Node, Occupant, Outage, Topology, relays_between};
 use super::{advice, declarations};
 use crate::members::applicant::WAITS_TO_JOIN;
 
-/// Clock offset that is worth a note. Consensus and leases do not compare clocks, but certificates expire by them.
+/// The doctor reports a member whose clock is off by more than this. Consensus and leases do not compare clocks, but the expiry
+/// of certificates depends on them.
 const CLOCK_OFFSET_MAX_MS: u64 = 1_000;
 
-/// Average fsync time that is worth a note. A spinning disk takes a third of it.
+/// The doctor reports a member whose average fsync takes longer than this. A spinning disk needs about a third of this time.
 const FSYNC_MAX_US: u64 = 100_000;
 
-/// The findings by which a node says why it takes no part in its cluster.
+/// The codes of the findings with which a node reports why it takes no part in its cluster.
 const OUTSIDER_CODES: [&str; 4] = [WAITS_TO_JOIN, CLUSTER_REPLACED, NODE_ROLLED_BACK, NODE_DIVERGED];
 
 const LAG_ACTION: &str =
@@ -60,7 +61,8 @@ pub(super) fn all(own: &str, report: Option<&NodeReport>, topology: &Topology<'_
     findings.extend(availability(own, topology));
     findings.extend(joint_membership(topology).or_else(|| voter_count(topology)));
     findings.extend(topology.nodes.iter().filter_map(|node| health(own, topology, node)));
-    // The members' own findings are copied, except that a member waits to join, which `health` has reported above.
+    // Add the findings that the members report about themselves. Skip the finding that a member waits to join, because `health`
+    // has reported that above.
     for reported in topology.nodes.iter().flat_map(Node::findings) {
         if reported.code != WAITS_TO_JOIN && !findings.contains(reported) {
             findings.push(reported.clone());
@@ -155,7 +157,7 @@ fn health(own: &str, topology: &Topology<'_>, node: &Node<'_>) -> Option<Finding
             if state == DiskState::Stalled { "check the disk's health" } else { "free some space" }
                 .to_owned(),
         ),
-        // The member reports a finding of its own, which has the remedy.
+        // No finding is needed here: the member itself reports its lack of disk space, with the remedy.
         Fault::NoSpace => return None,
         Fault::Lags(entries) => {
             ("member_lags", format!("is {entries} entries behind"), LAG_ACTION.to_owned())
@@ -217,7 +219,7 @@ fn paths(topology: &Topology<'_>) -> Vec<Finding> {
         let action = "that is intended if either has iroh_paths = \"relay\". Otherwise, for a direct path, open or forward the UDP port of iroh_addr on one of them";
         Some(Finding::new(Severity::Note, "relayed_path", message, action))
     };
-    // Nothing is known of the path between two members that did not answer.
+    // Skip a pair if neither member has sent a report, because nothing is known about the path between them.
     pairs
         .filter(|(one, other)| one.id() < other.id() && one.report.or(other.report).is_some())
         .filter_map(of_pair)

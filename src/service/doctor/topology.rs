@@ -1,7 +1,9 @@
-//! The members, their paths and their relays, and whether a quorum is left when one of them fails.
+//! Models the members, the network paths between them and their relays, to compute whether a quorum is left when a member or a
+//! relay fails.
 //!
-//! A quorum is left if one healthy voter reaches enough other healthy voters for a majority. A direct path is assumed to survive
-//! the failure. A relayed path survives if its relay does, or if another running member serves a relay.
+//! A quorum is left if one healthy voter reaches enough other healthy voters for a majority. A direct path between two remaining
+//! members is assumed to survive the failure. A relayed path survives if its relay does, or if another running member serves a
+//! relay.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -16,31 +18,33 @@ use aspen_store::files::durability::fsync_monitor::SYNC_STALLED_MS;
 
 use crate::members::applicant::WAITS_TO_JOIN;
 
-/// Committed entries that a healthy member may still have to apply. Reports are not taken at the same instant, so a busy
-/// cluster shows a lag of some thousands.
+/// The most committed entries that a member may have left to apply and still count as healthy. The members' reports are not
+/// taken at the same instant, so a busy cluster shows a lag of some thousands.
 const LAG_MAX_ENTRIES: u64 = 10_000;
 
-/// Time by which a healthy member may lag. If the majority needed that member, requests would wait for about as long.
+/// The longest time by which a member may lag and still count as healthy. If a majority depended on that member, requests would
+/// wait for about as long.
 const LAG_MAX_MS: u64 = 5_000;
 
 /// A member that the leader has heard within this time is running.
 const HEARD_WITHIN_MS: u64 = 1_500;
 
-/// What is at the address of a member that has not answered.
+/// What runs at the address of a member that has sent no report, as far as the connection error shows.
 #[derive(Clone, Copy)]
 pub(super) enum Occupant {
-    /// The member's machine runs, and waits for a new ID.
+    /// The member's machine is running, but waits for the cluster to assign it a new node ID.
     Waiting,
     /// A node with another key.
     OtherKey,
     /// A process with the member's key refuses this node.
     Refusing,
-    /// The member's process has another history than this node, or one of the two runs beside a copy of itself.
+    /// The member's process is running, but conflicts with this node: their log histories differ, or a clone of one of the two
+    /// nodes is running too.
     Conflicting,
 }
 
-/// The phrases in the transport's errors that show what runs at a member's address. An older build that waits for a new ID is
-/// recognized by offering no protocol.
+/// Maps phrases in the transport's error messages to what runs at a member's address. An older build that waits for a new node
+/// ID is recognized by the error that it offers no protocol.
 const OCCUPANTS: [(&str, Occupant); 9] = [
     ("may hold committed writes", Occupant::Conflicting),
     ("have committed different writes", Occupant::Conflicting),
@@ -136,7 +140,7 @@ impl<'a> Node<'a> {
         if self.findings().iter().any(|finding| finding.code == NO_DISK_SPACE) {
             return Some(Fault::NoSpace);
         }
-        // A voter without a leader can still elect one.
+        // `NoLeader` is not a fault, because a voter without a leader can still help to elect one.
         if !matches!(report.state, NodeState::Serving | NodeState::NoLeader)
             || self.findings().iter().any(|finding| finding.code == WAITS_TO_JOIN)
         {
@@ -220,12 +224,13 @@ impl<'a> Topology<'a> {
         self.nodes.iter().any(|node| node.report.is_some_and(|report| report.state == NodeState::Serving))
     }
 
-    /// Whether enough voters work at this moment, healthy or not.
+    /// Whether a majority of the voters is connected and acknowledges entries at this moment. Voters count even if they lag, or
+    /// their disk has only just recovered.
     pub fn has_working_quorum(&self) -> bool {
         self.has_quorum_of(Node::is_working, |a, b| relays_between(a, b).is_some())
     }
 
-    /// Whether enough voters run, in whatever state. Such a cluster needs no recovery.
+    /// Whether a majority of the voters is running, in whatever state. If so, the cluster does not need `aspen-node recover`.
     pub fn has_running_quorum(&self) -> bool {
         self.has_quorum_of(|node| !matches!(node.fault(), Some(Fault::Down)), |_, _| true)
     }
@@ -235,7 +240,8 @@ impl<'a> Topology<'a> {
         self.has_quorum_without(outage.node, |one, other| self.stays_connected(one, other, outage))
     }
 
-    /// Whether a quorum is lost in an outage only because relayed paths end with it.
+    /// Whether an outage loses the quorum only because it takes down a relay: enough voters remain, but they no longer reach
+    /// each other.
     pub fn fails_by_relay(&self, outage: Outage<'_>) -> bool {
         !self.has_quorum(outage)
             && self.has_quorum_without(outage.node, |a, b| relays_between(a, b).is_some())
@@ -281,7 +287,8 @@ impl<'a> Topology<'a> {
         can_fail_over || !relays.into_iter().any(is_lost)
     }
 
-    /// Whether the members know of this server's relay. They learn of it only if the server uses it as its own home relay.
+    /// Whether the members know of the relay that the member `server` runs. They learn of it only if `server` uses that relay as
+    /// its home relay, the one through which it is reached.
     fn is_announced(&self, server: &Node<'a>) -> bool {
         server.member.relay_url.as_deref().is_some_and(|url| self.server_of(plain(url)) == Some(server.id()))
     }
@@ -304,8 +311,9 @@ impl<'a> Topology<'a> {
         homes.chain(pairs.filter_map(|(one, other)| relays_between(one, other)).flatten()).collect()
     }
 
-    /// The member whose machine probably runs the relay at `url`, so that both fail together. If no member's relay listens on that
-    /// address, a matching IP address, home relay or port counts too: a needless warning is better than a missing one.
+    /// The member whose machine probably runs the relay at `url`, and whose failure would therefore take down that relay. It
+    /// prefers a member whose relay listens on exactly that address. Otherwise it accepts a member with a matching IP address,
+    /// home relay or port, because a needless warning is better than a missing one.
     pub fn server_of(&self, url: &str) -> Option<NodeId> {
         let (host, port) = host_and_port(url);
         let ip = host.trim_matches(['[', ']']).parse::<IpAddr>().ok();
@@ -338,7 +346,7 @@ pub(super) fn relays_between<'a>(one: &Node<'a>, other: &Node<'a>) -> Option<BTr
     (!paths.is_empty()).then(|| relayed.filter_map(|path| path.path.as_deref()).map(plain).collect())
 }
 
-/// A URL without its final slash, which only some sources have.
+/// Strips the final slash from a URL, so that URLs from different sources can be compared. Only some sources include that slash.
 fn plain(url: &str) -> &str {
     url.trim_end_matches('/')
 }

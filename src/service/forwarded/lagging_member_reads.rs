@@ -1,9 +1,9 @@
-//! Answers the reads of lagging members, and keeps the cursors of their long replies.
+//! Answers the reads that lagging members forward to the leader, and keeps the cursors from which they fetch long replies in chunks.
 //!
 //! # Invariants
-//! - A read is linearizable, and takes its memory from the same pools as those of this node's own clients.
+//! - A read is linearizable, and takes its memory from the same pools as the reads of this node's own clients.
 //! - There are at most `CURSORS_MAX_COUNT` cursors, and none stays unused for much longer than `CURSOR_IDLE_MS`.
-//! - A step is done only at the position that the member names.
+//! - A chunk is read only at the position that the member names in its request.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,14 +26,15 @@ use crate::{deadline, left, unreadable};
 /// retries.
 const CURSORS_MAX_COUNT: usize = 1_024;
 
-/// Time after which an unused cursor is dropped. Its member may be gone, and it may hold the memory of a sort.
+/// Time after which an unused cursor is dropped. The member that opened it may be gone, and the cursor of a sorted read may hold
+/// memory.
 const CURSOR_IDLE_MS: u64 = 60_000;
 
 /// Pause between two checks for unused cursors.
 const CURSOR_CHECK_INTERVAL_MS: u64 = 10_000;
 
-/// Most bytes of users and roles that are sent along with a response. If they are larger, the read is
-/// refused, and the member waits for its own state.
+/// The most bytes of users and roles that the leader sends along with a response. If they are larger, the leader refuses the
+/// read, and the lagging member waits until its own state can answer it.
 const AUTH_MAX_BYTES: usize = 3 * 1024 * 1024;
 
 /// Answers the reads that lagging members forward to the leader, and holds the cursors of unfinished replies.
@@ -50,7 +51,8 @@ struct Cursor {
     _share: ReplyShare,
 }
 
-/// The remaining keys of one operation. A member may read them again from their start.
+/// The keys of one operation of a query that did not fit into the first reply. The member may fetch them more than once,
+/// starting from the beginning.
 struct Operation {
     start: Keys,
     /// The number of chunks read so far, and the keys that remain after them. It is `None` before the first chunk, and while a
@@ -102,8 +104,8 @@ impl ServedReads {
         self.state.await_linearizable(deadline()).await?;
         let query =
             query.checked(self.state.replica.reader.revision()).map_err(|reason| self.refusal(reason))?;
-        // The decoded query already takes memory, so it waits for its reservation no longer than the member
-        // waits for the reply.
+        // Reserve memory for the query's operations. The decoded query already takes that memory, so wait no longer than the
+        // member waits for the reply.
         let reserved = self.kv.reply_memory().reserve_operations(Flow::current(), query.operations());
         let reserved = tokio::time::timeout(left(deadline()), reserved).await;
         let reserved = reserved
@@ -149,8 +151,9 @@ impl ServedReads {
         Ok(id)
     }
 
-    /// Returns an operation's unread keys at a position. At step 0 these are all of its keys. Later, `get` takes or clones them
-    /// from the cursor, which must be at the same step.
+    /// Returns the keys of an operation that are still unread at the position `at`. Before the first chunk (`at.steps` is 0),
+    /// these are all of its keys. After that, `get` takes or clones them from the cursor, which must have served exactly
+    /// `at.steps` chunks.
     fn keys_at(
         &self,
         at: Position,
@@ -163,7 +166,8 @@ impl ServedReads {
         keys.ok_or_else(|| self.refusal("it has no such cursor".to_owned()))
     }
 
-    /// No client sees this error: the member waits for its own state, or reports that the read timed out.
+    /// The error with which the leader refuses a lagging member's read. No client sees it: the member then waits until its own
+    /// state can answer, or reports that the read timed out.
     fn refusal(&self, reason: String) -> KvError {
         tracing::debug!("refused the read of a lagging member: {reason}");
         KvError::LeaderVersion { node_id: self.state.replica.node_id(), reason }

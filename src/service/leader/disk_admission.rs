@@ -1,8 +1,7 @@
-//! Whether a write may be proposed, as far as disks are concerned.
+//! Decides whether there is enough disk space, on healthy disks, to propose a write.
 //!
-//! The leader decides before the write is in any log, because a committed entry must be applied however full
-//! the disk is. This check must never refuse a read, and never let a write wait for a disk that cannot store
-//! it.
+//! The leader decides before the write is in any log, because a committed entry must be applied however full the disk is. This
+//! check must never refuse a read, and never let a write wait for a disk that cannot store it.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -27,7 +26,8 @@ use crate::replica::Replica;
 use crate::retry::Attempt;
 use crate::unreadable;
 
-/// A delete that lacks disk space is refused as too large if its keys, with their overhead, exceed this size.
+/// If a delete lacks disk space, and its keys with their overhead exceed this size, it is refused as too large instead of for
+/// lack of space. The client library then deletes in smaller parts.
 const SMALL_DELETE_MAX_BYTES: usize = limits::DELETE_MAX_KEYS * limits::KV_OVERHEAD_BYTES;
 
 async fn decode(proposal: &Proposal) -> Result<Request, KvError> {
@@ -46,8 +46,8 @@ pub(crate) struct DiskAdmission {
 }
 
 impl DiskAdmission {
-    /// Reserves disk space for a proposal. The error is the outcome that the caller must return for this
-    /// attempt.
+    /// Reserves disk space for a proposal. If that fails, the error is the `Attempt` that the caller must return, which either
+    /// fails the write or has it retried.
     pub(crate) async fn reserve_space(
         &self,
         proposal: &Proposal,
@@ -77,7 +77,8 @@ impl DiskAdmission {
         let can_be_split =
             request.session.is_some() && growth == Growth::Frees && deleted > SMALL_DELETE_MAX_BYTES as u64;
         match reserved {
-            // The client library deletes in smaller parts when it gets this error, and so frees the disk.
+            // Report the delete as too large, and not as lacking disk space. On that error the client library deletes in smaller
+            // parts, and so frees the disk.
             Err(Attempt::Done(_)) if can_be_split => {
                 let (max_keys, max_bytes) = (limits::DELETE_MAX_KEYS, SMALL_DELETE_MAX_BYTES);
                 Err(Attempt::Done(Err(KvError::DeletesTooMuch { max_keys, max_bytes }.into())))
@@ -86,7 +87,8 @@ impl DiskAdmission {
         }
     }
 
-    /// Checks that the disk can take a membership change. Like a delete, the change may use the reserve of a full disk.
+    /// Reserves disk space for a membership change. Like a delete, the change may use the space that is held in reserve on a
+    /// full disk.
     pub(crate) async fn reserve_space_for_membership<T>(&self) -> Result<ReservedSpace, Attempt<T>> {
         self.refuse_if_hanging(Instant::now())?;
         let reserved = self.replica.disk.reserve(Growth::Frees, 0).await;
@@ -142,7 +144,8 @@ impl DiskAdmission {
     /// is about to take over, and fails otherwise.
     fn refusal<T>(&self, no_room: NoSpace, growth: Growth, unhealthy: &UnhealthyDisks) -> Attempt<T> {
         let error = self.replica.disk_full(no_room);
-        // This limit is generous, because a busy follower that answers late can still become leader before the write times out.
+        // A follower counts as a possible successor if it has answered within this time. The time is generous, because a busy
+        // follower that answers late can still become leader before the write times out.
         let answered_within = Duration::from_millis(self.replica.timings.quorum_lost_after_ms());
         let has_successor = || {
             observe::with_metrics(&self.replica.raft, |metrics| {
@@ -197,13 +200,14 @@ impl DiskAdmission {
         Ok((if adds { Growth::Adds } else { Growth::Frees }, most as u64 + self.copied_bytes(copies)))
     }
 
-    /// The most bytes that `copies` puts with `ignore_value` are expected to write, because each copies its key's existing value.
+    /// Estimates the most bytes that puts with `ignore_value` write, if there are `copies` of them. Each such put writes a copy
+    /// of its key's existing value.
     fn copied_bytes(&self, copies: usize) -> u64 {
         copies.saturating_mul(self.replica.limits.request_max_bytes).min(COPY_CEILING_BYTES) as u64
     }
 }
 
-/// The ranges that operations may delete, those of nested transactions too.
+/// The key ranges that `ops` may delete, including those in nested transactions.
 fn deleted(ops: &[RequestOp]) -> Vec<KeyRange> {
     let by = |op: &RequestOp| match &op.request {
         Some(OneOf::RequestDeleteRange(delete)) => vec![delete.range()],

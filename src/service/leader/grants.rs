@@ -13,8 +13,8 @@ use bytes::Bytes;
 use prost::Message;
 use tokio::sync::{OwnedRwLockReadGuard, RwLock, RwLockWriteGuard};
 
-/// The requests in flight that may create a lease. The lock is fair, so a stream of grants cannot keep leases from
-/// expiring.
+/// A lock that each request which may create a lease holds, shared, while it is in flight. Revocations of expired leases take it
+/// exclusively. The lock is fair, so a stream of grants cannot keep leases from expiring.
 #[derive(Default)]
 pub(crate) struct Grants(Arc<RwLock<()>>);
 

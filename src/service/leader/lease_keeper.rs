@@ -1,13 +1,14 @@
-//! Leases: the leader counts their time, renews them, and revokes those that have expired.
+//! Tracks the time of leases on the leader, renews them, and revokes those that have expired.
 //!
-//! A renewal counts from a moment at which a majority still followed the leader. A later leader restarts the
-//! time of every lease that may have been renewed (`store/apply/lease_clock.rs`), so no leader revokes a
-//! lease before the time that another one granted is over.
+//! A renewed lease's time counts from a moment at which a majority still followed the leader. A later leader restarts the timer
+//! of every lease that may have been renewed (`store/apply/lease_clock.rs`). So no leader revokes a lease before the time that
+//! an earlier leader granted is over.
 //!
 //! # Invariants
 //! - A lease is revoked only in the term in which it was found expired: another leader may have renewed it since.
 //! - The revocation never ends a later lease with the same ID (`leader/grants.rs`).
-//! - The renewal of an idle lease is acknowledged only once it is committed.
+//! - The renewal of an idle lease (one that the log does not show as granted or renewed in this term) is acknowledged only once
+//!   the renewal is committed.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -127,8 +128,8 @@ impl LeaseKeeper {
         }
     }
 
-    /// Waits until a majority has confirmed this leader, and it has applied any acknowledged grant of these
-    /// leases. Returns the last applied entry.
+    /// Waits until a majority has confirmed that this node leads, and until this node has applied every acknowledged grant of
+    /// the leases `ids`. Returns the last applied entry.
     async fn confirm_for(
         &self,
         ids: &[i64],
@@ -137,7 +138,8 @@ impl LeaseKeeper {
         let not_ready = || Attempt::NotDelivered("the leader was elected just now".to_owned());
         let before = self.last_applied_as_leader().ok_or_else(not_ready)?;
         let confirmed = match asker {
-            // A follower has batched its clients' renewals already, so this confirmation does not wait for another batch.
+            // The renewals come from a follower, which has batched them already. So confirm the leadership at once, without
+            // waiting for another batch.
             Some(_) => confirm(&self.leader, asker).await,
             None => self.leadership.ask(()).await,
         };
@@ -156,8 +158,8 @@ impl LeaseKeeper {
         self.last_applied_as_leader().filter(|now| now.leader_id == before.leader_id).ok_or_else(not_ready)
     }
 
-    /// Revokes expired leases, if this node still leads in the term of the entry `of_leader`. The next check
-    /// finds a lease again if its revocation fails or leaves keys.
+    /// Revokes expired leases, if this node still leads in the term of the entry `of_leader`. If a revocation fails or deletes
+    /// only some of the lease's keys, the next check for expired leases retries it.
     async fn revoke(&self, ids: &[i64], of_leader: LogId) {
         let admitted =
             join_all(ids.iter().map(|&id| self.admit(Request::new(LeaseRevokeRequest { id })))).await;

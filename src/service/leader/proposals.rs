@@ -1,12 +1,12 @@
 //! Hands the leader's writes to Raft in batches.
 //!
-//! A batch costs each member a message, a sync and a dozen wake-ups, whatever its size. Writes that arrive
-//! while a batch is in flight therefore go together in the next one. A write that finds the leader idle does
-//! not wait.
+//! A batch costs each member a message, a sync and a dozen wake-ups, whatever its size. Writes that arrive while a batch is in
+//! flight therefore go together in the next one. A write that finds the leader idle does not wait.
 //!
 //! # Invariants
-//! A write stays in memory after its caller has gone, once it is queued. So the queued writes that the log has not taken have a limit in
-//! bytes, and the entries that are not applied have one in number. Further writes wait with their callers, and end with them.
+//! A queued write stays in memory even if its caller has gone. Two limits bound that memory: one on the bytes of the queued
+//! writes that are not in the log yet, and one on the number of log entries that are not applied yet. A write beyond these
+//! limits waits in its caller's task, and is dropped if the caller gives up.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +28,8 @@ use tokio::time::Instant;
 /// The most writes in one batch, and in the queue for the next one.
 const BATCH_MAX_COUNT: usize = 1_024;
 
-/// Longest wait for the previous batch. Over slow links or disks, several batches are in flight at a time.
+/// The longest time that a batch waits for the previous batch to be applied. Over slow links or disks this time runs out, so
+/// several batches are in flight at once.
 const PREVIOUS_BATCH_WAIT_MS: u64 = 4;
 
 /// Pause between two checks whether the backlog of entries has shrunk, or this node has lost the leadership.
@@ -43,7 +44,8 @@ type Queued = (Proposal, Responder, OwnedSemaphorePermit);
 /// The queue of writes that wait to be handed to Raft in the next batch.
 pub(super) struct Proposals {
     queue: mpsc::Sender<Queued>,
-    /// A write holds a permit for each of its bytes until the log has taken it. One that exceeds `max_bytes` holds all permits.
+    /// Limits the bytes of queued writes. A write holds one permit for each of its bytes until it is in the log. A write larger
+    /// than `max_bytes` holds all permits.
     memory: Arc<Semaphore>,
     max_bytes: usize,
 }
@@ -74,12 +76,13 @@ impl Proposals {
     pub(super) async fn write_unanswered(&self, proposal: Proposal) -> Option<()> {
         let (responder, completed) = ProgressResponder::complete_only();
         self.enqueue(proposal, responder).await?;
-        // openraft warns of an answer that has no receiver.
+        // Keep the receiver alive until Raft answers, because openraft logs a warning if an answer has no receiver.
         tokio::spawn(async move { completed.await.is_ok() });
         Some(())
     }
 
-    /// Proposes a write and returns Raft's answer; none if Raft stopped without one. `grant` is held until then.
+    /// Proposes a write and returns Raft's answer, or `None` if Raft has stopped without answering. The guard `grant`, which
+    /// delays the revocation of expired leases, is held until then.
     pub(super) async fn write(
         &self,
         proposal: Proposal,
@@ -107,15 +110,16 @@ async fn run(
     let mut batch = Vec::new();
     let mut idle_since = Instant::now();
     let mut memory = Vec::new();
-    // The index of the last proposal, if Raft has logged all of them and nothing else.
+    // The expected log index of the last proposal. It is exact if Raft has logged every proposal and no other entries.
     let mut proposed_index = 0;
     while queue.recv_many(&mut batch, BATCH_MAX_COUNT).await > 0 {
-        // If the queue was idle, no further append is likely to carry this commit soon, so the followers' watches need a notification.
+        // Followers usually learn of a commit from the next append. After an idle period none is likely to come soon, so notify
+        // the followers of this commit, for their watches.
         if idle_since.elapsed() > commit_notify::NOTIFICATION_DELAY {
             notifier.expect_reader();
         }
-        // This is the batch's last index unless other entries are in flight. A lower one only ends the wait
-        // early.
+        // Estimate the batch's last log index, to wait below until it is applied. The estimate is too low if other entries are
+        // in flight, which only ends that wait early.
         let applied_index = reader.applied_index().unwrap_or(0);
         let last_index = applied_index + batch.len() as u64;
         proposed_index = proposed_index.max(applied_index) + batch.len() as u64;
@@ -140,11 +144,13 @@ async fn run(
     }
 }
 
-/// Waits until the log has taken all earlier proposals, and fewer than `max_count` of its entries are not applied. A node that no longer
-/// leads does not wait for the latter, because Raft refuses its proposals. Returns the log's last index, or `None` if Raft has stopped.
+/// Waits until all earlier proposals are in the log, and fewer than `max_count` log entries are unapplied. A node that no longer
+/// leads does not wait for entries to be applied, because Raft refuses its proposals anyway. Returns the log's last index, or
+/// `None` if Raft has stopped.
 async fn await_room(raft: &RaftHandle, reader: &StateReader, max_count: u64) -> Option<u64> {
     loop {
-        // Raft takes its messages in order, and none while its log's queue is full.
+        // Raft handles its messages in order, and handles none while its log's queue is full. So this query is answered only
+        // after the log has taken all earlier proposals.
         let state =
             raft.with_raft_state(|state| (state.log_ids.last().map(LogId::index), state.server_state));
         let (last_index, role) = state.await.ok()?;

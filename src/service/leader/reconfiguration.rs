@@ -69,8 +69,8 @@ impl Reconfiguration {
             ForwardRequest::Join(call) => {
                 let redeemed = admissions.redeem(&call).await;
                 let joined = match (redeemed, call.info) {
-                    // A call with addresses comes from a node that is running, so the node can be added as a
-                    // learner.
+                    // If the join request includes the node's addresses, that node is already running, so it can be added as a
+                    // learner at once.
                     (Attempt::Done(Ok(node_id)), Some(info)) => {
                         let peer = Peer { node_id, info };
                         admissions.replica.peers.forget_conflicting(&peer);

@@ -1,8 +1,8 @@
 //! Puts the leader's time into the log, so that revisions have times (`store/mvcc/times.rs`).
 //!
 //! # Invariants
-//! From cluster version 4 on, a proposal carries the current second unless one that carried it has been applied. So a lost
-//! proposal never leaves later ones with an old time, and an idle cluster writes nothing.
+//! From cluster version 4 on, every proposal carries a timestamp of the current second, until a proposal with that timestamp has
+//! been applied. So if a proposal is lost, later ones are not dated with an old time. An idle cluster writes no timestamps.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -14,7 +14,8 @@ use aspen_store::state::StateReader;
 use aspen_store::types::Proposal;
 use prost::Message;
 
-/// Longest proposal that is copied to add the time. A longer one may also have no space left within an entry's limit.
+/// The largest proposal that is copied in order to append a timestamp. A larger one is left unchanged, also because the
+/// timestamp might push it over the size limit of a log entry.
 const COPIED_MAX_BYTES: usize = 64 * 1024;
 
 /// The last timestamp that this node has proposed and seen applied: a whole second, in milliseconds since
@@ -23,8 +24,9 @@ const COPIED_MAX_BYTES: usize = 64 * 1024;
 pub(crate) struct Timestamps(AtomicU64);
 
 impl Timestamps {
-    /// The timestamp to add to a proposal, or `None` if this second is logged already or the cluster version is below 4. From
-    /// version 5 on it comes with a random salt, so that a rolled-back leader cannot repeat an entry exactly.
+    /// The timestamp to add to a proposal, or `None` if the current second is logged already or the cluster version is below 4.
+    /// From version 5 on the timestamp comes with a random salt, so that a leader whose disk was rolled back cannot write an
+    /// entry identical to one that it has lost.
     pub(crate) fn due(&self, reader: &StateReader) -> Option<Trailer> {
         let proposed_at_ms = whole_second_ms(reader.clock().now_ms());
         if proposed_at_ms == self.0.load(Ordering::Acquire) {
@@ -40,11 +42,12 @@ impl Timestamps {
     }
 }
 
-/// Adds a timestamp to a proposal that has none. A long proposal stays unchanged, and the result is a no-op
-/// with the timestamp, which the caller must propose first.
+/// Adds a timestamp to a proposal that has none. A proposal larger than `COPIED_MAX_BYTES` stays unchanged. For it, this returns
+/// a no-op that carries the timestamp, which the caller must propose first.
 pub(super) fn stamp(proposal: &mut Proposal, time: Trailer) -> Option<Proposal> {
     let time = time.encode_to_vec();
-    // Protobuf merges concatenated messages.
+    // Appending the encoded timestamp sets its fields in the request, because protobuf decodes concatenated messages as one
+    // merged message.
     let stamped = |encoded: &[u8]| Proposal([encoded, &time].concat().into());
     if proposal.0.len() > COPIED_MAX_BYTES {
         return Some(stamped(&Request::new(Op::Noop(Noop {})).encode_to_vec()));

@@ -17,8 +17,8 @@ use futures::future::BoxFuture;
 
 use crate::replica::Replica;
 
-/// The timeout for connecting to the node that is to become the leader. A slower node is tried after the others, because writes
-/// wait meanwhile.
+/// The timeout for connecting to a voter that is to become the leader. If a voter takes longer, the other voters are tried
+/// first, because writes wait meanwhile.
 const HANDOVER_GREETING_TIMEOUT_MS: u64 = 100;
 
 /// How long a transfer waits for a new leader to be elected. It takes four fsyncs until this node knows the winner.
@@ -110,8 +110,8 @@ impl LeaderTransfer {
         })
     }
 
-    /// Chooses a voter with a healthy disk if such voters are a majority without this node, and otherwise the
-    /// responsive voter with the longest log.
+    /// Chooses the voter that should lead next. If the other voters with healthy disks are a majority, it is one of them.
+    /// Otherwise it is the responsive voter with the longest log.
     fn best_successor(&self) -> Option<NodeId> {
         let answering = || {
             let metrics = observe::metrics(&self.replica.raft);
@@ -141,9 +141,11 @@ impl LeaderTransfer {
         self.replica.disk_reports.unhealthy(Instant::now()).into_keys().collect()
     }
 
-    /// Returns `best` if it accepts a connection in time, otherwise the next best voter outside `unfit` that does, or `best` if
-    /// none does. An offer of the leadership cannot be withdrawn, and a voter that has just come back may receive log entries
-    /// before it can be told to lead.
+    /// Chooses a successor that this node can connect to in time: `best` if possible, otherwise the next best voter outside
+    /// `unfit`. If no voter accepts a connection, it returns `best`.
+    ///
+    /// The check is needed because a leadership transfer cannot be withdrawn, and a voter that has just come back may already
+    /// receive log entries while it cannot yet receive the request to lead.
     pub(crate) async fn reachable_successor(&self, best: NodeId, unfit: BTreeSet<NodeId>) -> NodeId {
         let bound = Duration::from_millis(HANDOVER_GREETING_TIMEOUT_MS);
         let mut passed_over = unfit;

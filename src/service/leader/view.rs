@@ -1,8 +1,8 @@
-//! Shares the leader's view with all members. It tells them how old their states may be, and how far each
-//! member has replicated the log.
+//! Shares the leader's view with all members: when a majority last confirmed the leader, and how far each member has replicated
+//! the log. From the view, a member knows how old its own state may be.
 //!
-//! A follower that polls its leader counts the age of its state from the moment before it asked, so that a delayed answer
-//! makes the state look older, and never younger. Heartbeats carry the same view (`consensus/carried_view.rs`).
+//! A follower that polls the leader for the view counts the age of its state from the moment before it asked. So a delayed
+//! answer makes the state look older, and never younger. Heartbeats carry the same view (`consensus/carried_view.rs`).
 //!
 //! # Invariants
 //! One poll is in flight at a time, and after each there is a pause of at least about one heartbeat interval (`poll_pace.rs`).
@@ -22,7 +22,8 @@ use openraft::{RaftState, ServerState};
 use crate::millis;
 use crate::replica::Replica;
 
-/// Least time between two updates of the age of a leader's own state, so that few of its stale reads ask Raft.
+/// The least time between two updates of the leader's record of how recent its own state is. Each update queries Raft, so this
+/// keeps most stale reads on the leader from doing so.
 const OWN_CONFIRMATION_INTERVAL_MS: u64 = 5;
 
 /// Time that a stale read on the leader waits for the commit index. Raft does not answer while it waits for a disk.
@@ -61,8 +62,8 @@ impl LeaderViews {
         Ok(LeaderView { applied_index, confirmed_ago: confirmed_at.elapsed(), members })
     }
 
-    /// Returns a moment such that this node's state holds every write that was acknowledged before it, or
-    /// `None` if no such moment is known.
+    /// Returns the moment up to which this node's state is known to be current: the state holds every write that was
+    /// acknowledged before then. Returns `None` if no such moment is known.
     pub(crate) fn fresh_at(&self) -> Option<Instant> {
         let replica = &self.replica;
         replica.consensus.fresh_at(replica.reader.applied_index())
@@ -139,8 +140,9 @@ fn confirmation(replica: &Replica) -> Option<(Vote, Instant)> {
     Some((vote, confirmed_at))
 }
 
-/// The last log index that any member may have applied under this node's vote; absent if the vote has changed. A
-/// follower can apply an entry, and answer its clients, before the leader does, and before Raft's metrics show its commit.
+/// The highest log index that any member may have applied while this node leads with `vote`, or `None` if this node's vote has
+/// changed. It can exceed the leader's own applied index: a follower may apply an entry and answer its clients before the leader
+/// applies it, and before Raft's metrics show it as committed.
 fn visible_index(state: &RaftState<TypeConfig>, consensus: &ConsensusState, vote: Vote) -> Option<u64> {
     let committed = state.local_committed().filter(|_| *state.vote_ref() == vote)?;
     Some(committed.index).max(consensus.announced.index_under(vote.leader_id()))
@@ -152,7 +154,7 @@ fn members(metrics: &Metrics) -> Vec<MemberProgress> {
 
 /// A member's replication progress according to this leader's metrics.
 fn progress(metrics: &Metrics, node_id: NodeId) -> MemberProgress {
-    // A leader does not hear from itself.
+    // Raft's heartbeat times apply only to the other members, because a leader sends no heartbeats to itself.
     let heard = metrics.heartbeat.as_ref().filter(|_| node_id != metrics.id);
     let heard = heard.and_then(|heard| heard.get(&node_id)?.as_ref());
     MemberProgress {

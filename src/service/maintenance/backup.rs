@@ -29,9 +29,9 @@ use crate::{deadline, left};
 /// Backups that one node makes at a time. Each reads all of the state, and takes as much disk space.
 const BACKUPS_MAX_COUNT: usize = 1;
 
-/// A backup begins without being measured if the free disk space is this many times the size of the state's
-/// file. The factor allows for etcd snapshots, whose values are not compressed. A backup that is even larger
-/// fails before it fills the disk.
+/// The size of a backup is not estimated beforehand if the free disk space is at least this many times the size of the state's
+/// file. The factor allows for backups in etcd's snapshot format, whose values are not compressed. A backup that turns out even
+/// larger fails before it fills the disk.
 const UNMEASURED_SPACE_FACTOR: u64 = 8;
 
 /// Makes backups of this node's state.
@@ -39,8 +39,9 @@ pub(crate) struct Backups {
     replica: Arc<Replica>,
     state: Arc<ReplicatedState>,
     running: Arc<Semaphore>,
-    /// Whether the last backup failed while it was streamed. The next one then never skips the estimate of its size, because a
-    /// client that reads no HTTP trailers sees an error only if the backup is refused before it begins.
+    /// Whether the last backup failed after its streaming had begun. If so, the size of the next backup is always estimated
+    /// first, so that it can be refused before it begins. A client that ignores HTTP trailers sees only such an early refusal as
+    /// an error.
     has_failed: Arc<AtomicBool>,
 }
 
@@ -92,8 +93,8 @@ impl Backups {
         let permit = Arc::new(permit.map_err(|_| KvError::BackupsFull { in_work: BACKUPS_MAX_COUNT })?);
         let until = deadline();
         self.state.await_linearizable(until).await?;
-        // The space check is abandoned at the deadline, because the client would not wait longer. The backup
-        // then begins unmeasured, and ends before it fills the disk.
+        // The check for disk space is abandoned at the deadline, because the client would not wait longer. The backup then
+        // begins without an estimate of its size. If it is too large, it fails before it fills the disk.
         let checked =
             tokio::time::timeout(left(until), self.ensure_space_for_backup(measure, permit.clone()));
         checked.await.unwrap_or(Ok(()))?;
@@ -115,8 +116,8 @@ impl Backups {
         let space = self.replica.disk.space().clone();
         let has_failed = self.has_failed.load(Ordering::Relaxed);
         let checked = runtime::blocking(move || {
-            // The scan holds the permit, because it may outlive its request, and retries must not start more
-            // scans meanwhile.
+            // The scan that measures the backup keeps the backup's permit, because the scan may outlive its request. A retried
+            // request must not start another scan meanwhile.
             let _permit = permit;
             let file_bytes = reader.file_bytes()?;
             if !has_failed && space.fits_now(file_bytes.saturating_mul(UNMEASURED_SPACE_FACTOR)).is_ok() {
@@ -143,8 +144,8 @@ fn failed(error: io::Error) -> KvError {
     KvError::Storage { reason: error.to_string() }
 }
 
-/// Passes a backup's chunks on from a task, which fails if the receiver reads no chunk for `bound`. The task
-/// releases `permit` when it ends.
+/// Spawns a task that forwards a backup's chunks to the returned stream. The task fails if the stream's receiver reads no chunk
+/// for the duration `bound`. It releases `permit` when it ends.
 fn stream_with_timeout(
     pieces: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
     permit: Arc<OwnedSemaphorePermit>,

@@ -16,7 +16,8 @@ use self::retention::{Extent, Retention, over_count};
 use crate::routing::replicated_state::ReplicatedState;
 use crate::{deadline, unreadable};
 
-/// Time that a compaction waits until the history is deleted. The leader deletes the rest in the background.
+/// The longest time that a compaction request waits for the compacted history to be deleted. The leader deletes the rest in the
+/// background.
 pub const COMPACT_WAIT_MS: u64 = 20_000;
 
 const _: () = assert!(COMPACT_WAIT_MS + limits::REQUEST_TIMEOUT_MS < limits::HTTP_REQUEST_TIMEOUT_MS);
@@ -26,16 +27,17 @@ pub const HISTORY_MIN_AGE_S: u64 = 15 * 60;
 
 const CHECK_INTERVAL_MS: u64 = 1_000;
 
-/// How many log entries that delete compacted history (purge steps) are in flight while many small rows are left. One step for
-/// each round trip deletes only 10,000 rows a second between distant sites. Writes wait some tens of milliseconds for so many
-/// steps.
+/// How many purge steps (log entries that delete compacted history) are in flight at once while many small rows remain. With
+/// only one step per round trip, a cluster across distant sites would delete just 10,000 rows a second. This many steps delay
+/// other writes by some tens of milliseconds.
 const PURGE_IN_FLIGHT_COUNT: usize = 8;
 
-/// Purge steps are proposed concurrently only while about this many are still needed. The margin allows for a second node that
-/// purges at the same time, because a step after the last one would scan the compacted revision's changes again.
+/// Purge steps are proposed concurrently only while at least about this many are still needed. It is twice the number in flight,
+/// because a second node may be purging at the same time. Surplus steps are avoided because each would scan the compacted
+/// revision's changes again.
 const PURGE_BACKLOG_STEPS: usize = 2 * PURGE_IN_FLIGHT_COUNT;
 
-/// Compacts whenever the history is more than a tenth over `keep_revisions`, whatever its age and size. Runs until it
+/// Compacts whenever the history has over 10% more revisions than `keep_revisions`, whatever their age and size. Runs until it
 /// is dropped.
 pub fn keep_bounded(state: Arc<ReplicatedState>, keep_revisions: u64) -> BoxFuture<'static, ()> {
     Box::pin(async move {
@@ -49,8 +51,8 @@ pub fn keep_bounded(state: Arc<ReplicatedState>, keep_revisions: u64) -> BoxFutu
     })
 }
 
-/// Keeps the history of the last `min_age` unless a disk needs the space, and bounds the rest in revisions and in bytes.
-/// Runs until it is dropped.
+/// Compacts by age. History younger than `min_age` is kept unless a disk needs the space. Older history is limited in revisions
+/// and in bytes. Runs until it is dropped.
 pub fn keep_recent(state: Arc<ReplicatedState>, min_age: Duration) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut checks = Checks::new(&state);
@@ -58,7 +60,7 @@ pub fn keep_recent(state: Arc<ReplicatedState>, min_age: Duration) -> BoxFuture<
         let mut has_warned = false;
         loop {
             let extent = checks.next().await;
-            // Followers note the time too, so that a new leader knows the age of the history.
+            // Followers also record when they first saw each revision, so that a new leader knows the age of the history.
             retention.note(extent.newest);
             if !checks.leads() {
                 continue;
@@ -85,9 +87,10 @@ pub fn keep_recent(state: Arc<ReplicatedState>, min_age: Duration) -> BoxFuture<
     })
 }
 
-/// The smallest reserve (bytes kept free for deletes and compaction) among the members' disks that are short of space, if any is.
+/// Returns the smallest reserve among the members' disks that are short of space, or `None` if no disk is. A disk's reserve is
+/// the bytes that it keeps free for deletes and compaction.
 fn reserve_of_short_disk(state: &ReplicatedState) -> Option<u64> {
-    // The leader acts before writes are refused, and while the next snapshot still fits.
+    // The leader's own disk counts as short of space early: before it refuses writes, and while the next snapshot still fits.
     let state_bytes = state.replica.reader().last_file_bytes();
     let own = state.replica.disk.space().last_measurement();
     let own = own.filter(|own| own.free_bytes < 2 * own.reserve_bytes + state_bytes);
@@ -151,7 +154,8 @@ pub(crate) async fn purge_history(state: &ReplicatedState) -> Result<(), KvError
         }
         while state.replica.reader().has_purge_backlog(PURGE_BACKLOG_STEPS).await.map_err(unreadable)? {
             let more = try_join_all((0..PURGE_IN_FLIGHT_COUNT).map(|_| purge_step(state))).await?;
-            // The replies decide when to stop, because a lagging node's own state still shows history that is purged already.
+            // Stop when a step's reply says that nothing is left. This node's own state may lag, and still show history that is
+            // purged already.
             if more.contains(&false) {
                 break;
             }

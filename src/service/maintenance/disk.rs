@@ -1,4 +1,4 @@
-//! Keeps the cluster writable while disks fill up, and gives space back.
+//! Keeps the cluster writable while disks fill up, and returns unused space to the file system.
 
 pub mod abandoned_restore;
 pub mod defragment;

@@ -1,7 +1,7 @@
-//! What a running node answers to the other initial members during a bootstrap, and to machines that ask for a new node ID.
+//! A running node's answers to the other initial members during a bootstrap, and to machines that ask for a new node ID.
 //!
 //! # Invariants
-//! An application reaches the leader only if this member knows the applicant's key or ticket.
+//! A machine's request for a new ID (an application) is passed to the leader only if this member knows the machine's key or ticket.
 
 use aspen_membership::application::{Answer, ApplyCall, Decision};
 use aspen_membership::bootstrap::founding::{BootstrapRefusal, BootstrapView, ensure_agrees};
@@ -51,9 +51,9 @@ pub async fn agree(
 pub struct Machine {
     /// The public key with which the machine has authenticated.
     pub key: PublicKey,
-    /// Whether this node has ever known that key as a member's.
+    /// Whether this node has ever known `key` to belong to a member.
     pub was_member: bool,
-    /// Whether this node's settings declare that key.
+    /// Whether this node's settings list `key` among the members.
     pub is_listed: bool,
 }
 

@@ -1,6 +1,7 @@
-//! Refuses the demotion of a learner that the leader is going to promote, because it would succeed without any effect.
+//! Refuses a request to demote a learner that the leader is about to promote. The request would otherwise succeed without any effect.
 //!
-//! A demotion names only the voters that remain. If those are the present voters, it is aimed at a learner, and does not say which.
+//! A demotion request lists only the voters that are to remain. If that list equals the present voters, the node to demote must
+//! be a learner, but the request does not say which learner.
 
 use aspen_membership::reconciler::view::Seen;
 use aspen_model::{ClusterError, MembershipChange};
@@ -10,10 +11,11 @@ use aspen_store::mvcc::error::StateError;
 use crate::replica::Replica;
 use crate::unreadable;
 
-/// Checks that a change which only names the present voters leaves no learner on its way to a vote.
+/// Refuses a change that merely lists the present voters, if some learner is about to become a voter. Such a change may be meant
+/// to demote that learner, and would not prevent its promotion.
 ///
 /// # Errors
-/// [`ClusterError::ChangeInProgress`] if it does. It also fails if the state is unreadable.
+/// [`ClusterError::ChangeInProgress`] if the change is refused. It also fails if the state is unreadable.
 pub(super) fn ensure_effective(replica: &Replica, change: &MembershipChange) -> Result<(), ClusterError> {
     let voters = observe::with_metrics(&replica.raft, membership::newest_voters);
     let changes_nothing =
@@ -24,7 +26,8 @@ pub(super) fn ensure_effective(replica: &Replica, change: &MembershipChange) -> 
     Ok(())
 }
 
-/// Whether a learner has joined as a future voter, replaces a voter, or has lost its vote in an interrupted healing.
+/// Whether any learner is due to become a voter. That is so if it joined in order to vote, if it replaces a voter, or if it lost
+/// its vote in an interrupted healing (the automatic move of a machine to a new node ID).
 fn has_future_voter(replica: &Replica) -> Result<bool, StateError> {
     let members = observe::with_metrics(&replica.raft, |metrics| metrics.membership_config.clone());
     let votes = |id| members.voter_ids().any(|voter| voter == id);

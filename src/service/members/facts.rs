@@ -1,4 +1,5 @@
-//! Gathers what the state machine of [`aspen_membership::entry`] knows about this node.
+//! Gathers the facts about this node from which the state machine in [`aspen_membership::entry`] decides how the node joins or
+//! rejoins its cluster.
 
 use std::collections::BTreeMap;
 
@@ -54,7 +55,8 @@ pub fn observation<'a>(
                 .former_ids()
                 .is_ok_and(|former| former.get(&settings.key) == Some(&metadata.node_id()))
         };
-        // The proofs that exclude a node are read from memory, because they count even if writing them to disk has failed.
+        // The proofs that exclude a node from the cluster, such as proof of a rolled-back disk, are read from memory. They count
+        // even if writing them to disk has failed.
         let proofs = replica.peers.guard().map(|guard| guard.proofs()).unwrap_or_default();
         Observation {
             directory: Directory { proofs, ..directory(metadata) },
@@ -73,8 +75,8 @@ pub fn observation<'a>(
     })
 }
 
-/// Whether this node has a Raft log. Raft is asked directly, because its metrics may not show the log right
-/// after a start. A node whose Raft has stopped must not pass for a new one.
+/// Whether this node has a Raft log. Raft is asked directly, because its metrics may not show the log right after a start. If
+/// Raft has stopped, the result is true, so that the node is not mistaken for a new one.
 pub(super) async fn has_log(raft: &RaftHandle) -> bool {
     observe::with_metrics(raft, observe::is_initialized) || raft.is_initialized().await.unwrap_or(true)
 }

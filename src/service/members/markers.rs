@@ -1,7 +1,9 @@
-//! The files that keep a data directory from getting a new ID, because it is diverged or a copy.
+//! Marker files, which keep a data directory from getting a new node ID. A directory is marked if it has diverged (it holds
+//! committed writes that its cluster lacks), or is a copy of another node's directory.
 //!
-//! A leader can tell the first only until it purges its log, and the second only while the original runs. Each file holds the
-//! cluster's ID, so it does not outlast a recovery.
+//! The files are needed because the evidence does not last. A leader can detect divergence only until it purges its log, and a
+//! copy only while the original runs. Each file holds the cluster ID, so it no longer applies after a recovery has created a new
+//! cluster.
 
 use std::io;
 use std::path::Path;
@@ -24,7 +26,8 @@ fn file_of(marker: Marker) -> &'static str {
 /// Those of the disk, with the path.
 pub fn write(disk: &dyn Disk, dir: &Path, marker: Marker, cluster_id: ClusterId) -> io::Result<()> {
     let path = dir.join(file_of(marker));
-    // A marker that is there may be from a release that did not sync it, or from a process that was killed.
+    // If the marker exists already, sync it anyway. It may have been written by a release that did not sync it, or by a process
+    // that was killed before the sync.
     let written = match cluster_in(disk, &path).is_ok_and(|found| found == Some(cluster_id)) {
         true => disk.open(&path).and_then(|file| file.sync()).and_then(|()| disk.sync_dir(dir)),
         false => disk::replace_file(disk, &path, cluster_id.to_string().as_bytes()),

@@ -46,11 +46,11 @@ impl NameTickets {
         names::affiliation(settings, facts::directory(&self.metadata), has_log)
     }
 
-    /// Issues a ticket with this `hash` to the owner of `key`. `holders` are the keys that members have
-    /// recorded under its name, as far as the caller has found them.
+    /// Issues a join ticket, whose secret has this `hash`, to the node with this host name and `key`. `holders` are the public
+    /// keys that the joining node has found recorded for its host name at the members.
     ///
     /// # Errors
-    /// The reason why the caller gets no ticket.
+    /// The reason why the node gets no ticket.
     pub fn issue<'a>(
         &'a self,
         settings: &'a Settings,
@@ -64,11 +64,12 @@ impl NameTickets {
                 return Err(NameRefusal::NotListed(name));
             }
             holders.extend(self.metadata.roster().keys.get(&name));
-            // This read is linearizable, so the membership and the removed keys below are current.
+            // List the tickets only because that is a linearizable read. It ensures that the membership and the removed keys
+            // below are current.
             self.cluster.tickets().await?;
             let is_barred = self.is_barred(key).map_err(failed)?;
-            // The replicated state is checked too, because this node's own table of names and keys shows a replacement only after
-            // its next poll.
+            // Also look up the name's keys in the replicated state. If another machine has taken over the name, this node's own
+            // table of names and keys shows that only after its next poll.
             let is_recorded = |key: &PublicKey| {
                 let machine = self.services.replica.reader().machine(key).ok().flatten();
                 machine.is_some_and(|machine| machine.entry.as_ref() == Some(&name))
@@ -83,8 +84,8 @@ impl NameTickets {
         })
     }
 
-    /// Stores the public keys that were found at the listed host names (`leads`). A name whose stored key is a member's keeps that
-    /// key, unless members have swapped their names.
+    /// Stores which public key belongs to each listed host name. `leads` are the keys that were found at those names. If a
+    /// name's stored key belongs to a member, it is not overwritten, unless members have swapped their names.
     ///
     /// # Errors
     /// The metadata cannot be written.

@@ -1,12 +1,13 @@
-//! Brings the membership in line with what members declare and operators have requested, while this node leads (ADR 0056).
+//! The reconciler: while this node leads, it brings the membership in line with the members' settings and the operators'
+//! requests (ADR 0056).
 //!
-//! Each round reads a `View`, and takes at most one step. `next_step` and `verdict` decide from that view
-//! alone, so a new leader continues where the last one stopped. The Raft actor runs the rounds, and runs the
-//! reconciler's changes and the operators' changes one at a time.
+//! It works in rounds. Each round reads a `View` of the cluster, and takes at most one step, such as a promotion. `next_step`
+//! and `verdict` decide from that view alone, so a new leader continues where the last one stopped. The Raft actor runs the
+//! rounds, and runs the reconciler's changes and the operators' changes one at a time.
 //!
 //! # Invariants
-//! - A view has all entries that earlier leaders committed, and a committed membership.
-//! - A member is removed only on declarations that were reported in the same round.
+//! - A view reflects all entries that earlier leaders committed, and its membership is committed.
+//! - If a member is removed because of the members' settings, those settings were reported in the same round.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,14 +36,15 @@ mod observation;
 /// Pause between two rounds, in each of which the leader checks whether the membership needs a change.
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long the reconciler waits before it completes an unfinished change, whose request may still be running. It is a little less
-/// than `ROUND_INTERVAL`, because the next round may begin early.
+/// How long the reconciler waits before it completes an unfinished membership change, because the request that began the change
+/// may still be running. The delay is a little less than `ROUND_INTERVAL`, so that it is over by the next round even if that
+/// round begins early.
 const COMPLETION_DELAY: Duration = Duration::from_millis(450);
 
 /// Pause between two polls of the members while no step is due, and no member's responsiveness has changed.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Pause after a step has failed, in which requested changes get their turn.
+/// Pause after one of the reconciler's steps has failed. It lets the changes that operators have requested run meanwhile.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 /// The name under which the reconciler files its findings for `aspen doctor`.
@@ -75,8 +77,9 @@ struct Tenure {
     term: u64,
     contacts: Contacts,
     applicants: Applicants,
-    /// Set if the last round found nothing to change: the membership and each member's responsiveness as it saw them, and the
-    /// time until which polls are skipped while both stay the same.
+    /// Set if the last round found nothing to change. It holds the membership's log ID and each member's responsiveness in that
+    /// round, and a deadline. Until the deadline, the members are not polled unless the membership or their responsiveness
+    /// changes.
     idle: Option<(Option<LogId>, BTreeMap<NodeId, Contact>, Instant)>,
     /// The next membership change or leadership transfer to make, and since when it has been due.
     due: Option<(Step, Instant)>,
@@ -125,7 +128,8 @@ impl Reconciler {
         version::raise(admissions).await;
         let pending = reconfiguration.applications.take();
         if !pending.is_empty() {
-            // A deposed leader would answer from an old membership.
+            // Confirm the leadership before answering the requests for node IDs. A deposed leader would decide them from an
+            // outdated membership.
             state.await_linearizable(deadline()).await?;
         } else if self.is_idle() {
             return Ok(());
@@ -151,8 +155,8 @@ impl Reconciler {
         let until = Instant::now() + IDLE_POLL_INTERVAL;
         self.tenure.idle =
             self.tenure.due.is_none().then(|| (*metrics.membership_config.log_id(), contacts, until));
-        // A requested change that is still running looks like an interrupted one, so it gets a moment to
-        // finish by itself.
+        // An operator's change that is still running looks the same as an interrupted one. So give it a moment to finish before
+        // the reconciler completes it.
         let is_overdue =
             |(step, since): &(Step, Instant)| !step.is_completion() || since.elapsed() >= COMPLETION_DELAY;
         let Some((step, _)) = self.tenure.due.clone().filter(is_overdue) else { return Ok(()) };

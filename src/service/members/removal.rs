@@ -22,8 +22,8 @@ use crate::replica::Replica;
 /// Pause between two checks whether the other members still admit this node.
 const REMOVAL_CHECK_INTERVAL_MS: u64 = 500;
 
-/// Time after which the members that refused this node are asked once more. A node that has just joined may
-/// know of its membership earlier than they do.
+/// Pause before this node connects once more to the members that rejected it. If this node has just joined, they may not have
+/// known yet that it is a member.
 const REMOVAL_ASK_AGAIN_AFTER_MS: u64 = 2_000;
 
 /// Checks periodically whether the other voters still admit this node. Runs until it is dropped.
@@ -40,8 +40,8 @@ pub fn watch(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
                 by => by,
             };
             let guard = replica.peers.guard();
-            // A removal that this node has recorded on disk counts too. Relays refuse a removed node, so after a restart it may
-            // reach no member that could reject it again.
+            // A removal that this node has recorded on disk counts too, even if no member rejects it now. Relay servers refuse a
+            // removed node, so after a restart it may not reach any member at all.
             let is_removed = by.is_some() || guard.as_ref().is_some_and(|guard| guard.was_removed());
             replica.removed.store(is_removed, Ordering::Release);
             if let Some(guard) = guard.filter(|_| is_removed != before || is_first) {
@@ -78,8 +78,8 @@ async fn greet_voters_if_leaderless(replica: &Replica) {
     }
 }
 
-/// Asks the rejecting members again after a pause, because they may not have known yet that this node had
-/// joined. Returns them if a majority still rejects it.
+/// Connects again, after a pause, to the members `by` that rejected this node, because they may not have known yet that it had
+/// joined. Returns the rejecting members if they are still a majority of the other voters.
 async fn ask_again(replica: &Replica, by: BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
     tokio::time::sleep(Duration::from_millis(REMOVAL_ASK_AGAIN_AFTER_MS)).await;
     let peers = &replica.peers;

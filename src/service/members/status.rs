@@ -130,7 +130,7 @@ pub(super) fn status(
         leader: metrics.current_leader,
         revision: replica.reader.revision(),
         compacted_revision: replica.reader.compacted_revision(),
-        // openraft reports its indexes a moment later than an entry is applied.
+        // openraft's metrics can lag a moment behind the applied state, so never report an index below the applied one.
         last_log_index: metrics.last_log_index.max(applied_index),
         committed_index: metrics.cluster_committed.as_ref().map(|log_id| log_id.index()).max(applied_index),
         applied_index,
@@ -141,7 +141,7 @@ pub(super) fn status(
     }
 }
 
-/// Whether this node is to become a voter, and no committed membership has made it one.
+/// Whether this node is meant to be a voter, but no committed membership has made it one yet.
 pub(super) fn awaits_vote(replica: &Replica) -> bool {
     let (own, committed, applied) = observe::with_metrics(&replica.raft, |metrics| {
         (metrics.id, metrics.committed_membership_config.clone(), metrics.last_applied)
@@ -154,8 +154,8 @@ pub(super) fn awaits_vote(replica: &Replica) -> bool {
     let is_recorded =
         || replica.reader.admitted().is_ok_and(|all| all.iter().any(|(id, it)| *id == own && it.is_member));
     let knows = committed.get_node(&own).is_some() && (applied >= *committed.log_id() || is_recorded());
-    // The membership is read last, because the record of a pending promotion is cleared when a joint
-    // membership is applied.
+    // The membership is checked last. Applying a joint membership clears the record of a pending promotion, so in the other
+    // order both checks could miss a promotion that happens in between.
     !knows
         || replica.reader.admitted().is_ok_and(|all| all.iter().any(|(id, it)| *id == own && it.wants_vote))
         || replica
@@ -211,8 +211,8 @@ fn state(replica: &Replica, metrics: &Metrics) -> (NodeState, String) {
         }
         Route::Remote(leader) => {
             let (state, detail) = following(replica, metrics, leader);
-            // A node without a leader reports that instead of its replay. Just after the start, the leader's
-            // first message may still be on its way.
+            // If the node has no leader, the status says so, even if the node is still replaying its log. Just after the start
+            // it reports the replay anyway, because the leader's first message may still be on its way.
             let may_have_leader =
                 state == NodeState::Serving || replica.started_at.elapsed() < silent_after(replica);
             if may_have_leader && !replica.is_recovered() { recovering() } else { (state, detail) }
@@ -224,7 +224,7 @@ fn recovering() -> (NodeState, String) {
     (NodeState::Recovering, "the node is replaying its log after startup".to_owned())
 }
 
-/// Why this node serves no reads of its own state yet: it has not caught up with its log.
+/// The error for a read that this node cannot serve from its own state, because it has not caught up with its log since its start.
 pub(crate) fn not_recovered(replica: &Replica) -> KvError {
     let (state, reason) = observe::with_metrics(&replica.raft, |metrics| state(replica, metrics));
     if state != NodeState::NoLeader {
@@ -244,9 +244,9 @@ fn silent_after(replica: &Replica) -> Duration {
     Duration::from_millis(replica.timings.quorum_lost_after_ms())
 }
 
-/// The state and the status message of a follower. Raft names the last leader until there is a new one, and a
-/// leader without a majority may still send heartbeats. So what counts is when the leader was last heard, and
-/// last confirmed by a majority.
+/// The state and the status message of a follower. They depend on when the leader was last heard, and when a majority last
+/// confirmed it. Simpler signs would mislead: Raft keeps naming the last leader until there is a new one, and a leader without a
+/// majority may still send heartbeats.
 fn following(replica: &Replica, metrics: &Metrics, leader: NodeId) -> (NodeState, String) {
     let silent_after = silent_after(replica);
     let consensus = &replica.consensus;

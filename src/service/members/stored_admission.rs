@@ -1,8 +1,8 @@
-//! The file that records a machine's new node ID until the data directory has it.
+//! The file `admission`, which records a machine's newly assigned node ID until the data directory has been switched to that ID.
 //!
 //! # Invariants
-//! Every step can be repeated after a crash. The file is renamed once the old files are set aside, so that a
-//! repeated run does not set the new files aside too.
+//! Every step of the switch can be repeated after a crash. Once the old ID's files have been moved to `set-aside/`, `admission`
+//! is renamed, so that a repeated run does not move the new ID's files there too.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -79,10 +79,11 @@ pub fn is_stored(disk: &dyn Disk, dir: &Path) -> bool {
     [FILE, MOVED_FILE].iter().any(|name| disk.exists(&dir.join(name)).unwrap_or(false))
 }
 
-/// Gives the locked data directory the ID of a stored admission, if there is one. It blocks.
+/// Switches the data directory to the newly assigned node ID that is stored in it, if there is one. The caller must hold the
+/// directory's lock. It blocks.
 ///
-/// `own_cluster` reads the cluster from the old metadata, which may be corrupt or belong to another key.
-/// `text` encodes the ticket for the new metadata.
+/// `own_cluster` reads the cluster ID from the old metadata, which may be corrupt or belong to another key. `text` encodes the
+/// ticket for the new metadata.
 ///
 /// # Errors
 /// If a disk operation fails. The next call continues from that step.
@@ -163,7 +164,7 @@ fn set_aside(disk: &dyn Disk, dir: &Path, node_id: NodeId) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether a file name is that of a corrupt state which a repair has kept.
+/// Whether `name` is the name under which a repair has kept a corrupt state file.
 fn is_corrupt_state(name: &str) -> bool {
     name.strip_prefix(&format!("{STATE_FILE}.damaged-")).is_some_and(|number| number.parse::<u32>().is_ok())
 }

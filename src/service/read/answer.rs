@@ -1,8 +1,9 @@
-//! Answers of any size: a response, and the keys that are yet to be read while it is sent.
+//! Replies of any size. An `Answer` holds a response and, if the response is large, the means to read its remaining keys in
+//! chunks while it is sent.
 //!
 //! # Invariants
-//! - All keys of an answer are those of one point of the history, whatever is written or compacted meanwhile.
-//! - Each step of reading ends within [`limits::REQUEST_TIMEOUT_MS`], and holds memory for the bytes that it has read.
+//! - All keys of an answer come from the same point in the history, whatever is written or compacted meanwhile.
+//! - Reading one chunk ends within [`limits::REQUEST_TIMEOUT_MS`], and holds a memory reservation for the bytes that it has read.
 
 use std::sync::Arc;
 
@@ -26,7 +27,7 @@ use crate::{deadline, millis, unreadable};
 /// The size limit of a chunk, which only a single large key may exceed. Reading a chunk takes a fraction of a millisecond.
 const CHUNK_BYTES: usize = 256 * 1024;
 
-/// How many chunks of long replies are read at a time. The other threads that read, and the cores, are left to small requests.
+/// How many chunks of long replies are read at a time. The limit leaves the remaining reader threads and cores to small requests.
 const LONG_STEPS_MAX_COUNT: usize = 4;
 
 /// The size limit of an answer that must be in memory all at once. Its JSON must fit the client library's limit.
@@ -52,12 +53,13 @@ pub struct Answer {
     pub response: Response,
     /// The memory reservation for the keys in `response`.
     pub share: ReplyShare,
-    /// The keys that `response` lacks, for each operation by its index among [`query::operations`].
+    /// The keys that are still to be read for `response`. Each item has the index of an operation in [`query::operations`], and
+    /// a reader of that operation's remaining keys.
     pub missing: Vec<(usize, Keys)>,
     pub effect: Effect,
 }
 
-/// Whether the request of an answer has changed anything.
+/// Whether the request that is being answered has changed the state.
 #[derive(Clone, Copy, Debug)]
 pub enum Effect {
     None,
@@ -66,7 +68,8 @@ pub enum Effect {
 }
 
 impl Effect {
-    /// The error for a reply that cannot be completed. After an applied write it is `OutcomeUnknown`, so that no client assumes a refusal.
+    /// Converts an error that prevents completing the reply into the error for the client. If the write was applied already, the
+    /// result is `OutcomeUnknown`, so that the client does not assume that the write was refused.
     pub fn blame(self, error: KvError) -> KvError {
         let Self::Applied(began) = self else { return error };
         tracing::warn!("a write took effect, but its reply could not be completed: {error}");
@@ -79,7 +82,7 @@ impl Effect {
 pub struct Keys {
     steps: Arc<Steps>,
     origin: Origin,
-    /// The progress of the read. It is `None` while a chunk is being read, and after that has failed.
+    /// The progress of the read. It is `None` while a chunk is being read, and stays `None` if reading that chunk fails.
     listing: Option<Box<Listing>>,
     workspace: Option<Arc<Permit>>,
 }
@@ -92,8 +95,8 @@ enum Origin {
 }
 
 impl Answer {
-    /// Builds an answer from the leader's first reply to a query. Returns `None` if that reply has no response, or lists
-    /// remaining keys for an operation that the response lacks.
+    /// Builds an answer from the leader's first reply to a query. Returns `None` if the reply is malformed: it has no response,
+    /// or lists remaining keys for an operation that is not in the response.
     pub(crate) fn of_leader(
         steps: &Arc<Steps>,
         found: via_leader::FirstStep,
@@ -160,7 +163,8 @@ impl Answer {
         Ok(Self { share: ReplyShare::new((self.share, reserved)), ..self })
     }
 
-    /// Reads the missing keys of a page, at least one. They take up to [`limits::RANGE_MAX_BYTES`], or less on a small node.
+    /// Reads one page of the missing keys into the response. A page has at least one key, and otherwise up to
+    /// [`limits::RANGE_MAX_BYTES`], or less on a node with little memory.
     pub(crate) async fn into_page(mut self) -> Result<Self, KvError> {
         let Some((_, mut keys)) = self.missing.pop() else { return Ok(self) };
         let steps = keys.steps.clone();
@@ -195,11 +199,11 @@ impl Keys {
         self.listing.as_mut().expect("no keys are read after a step has failed")
     }
 
-    /// Reads the next chunk, which may be empty, and passes it to `map` on a thread that may block. The share is the
-    /// chunk's memory.
+    /// Reads the next chunk of keys, which may be empty, and passes it to `map` on a thread that may block. Returns the result
+    /// of `map`, and the memory reservation for the chunk.
     ///
     /// # Errors
-    /// [`KvError::RepliesFull`] if memory stays short, and those of a disk that fails or hangs.
+    /// [`KvError::RepliesFull`] if memory stays short, and the errors of a disk that fails or hangs.
     pub async fn next<T: Send + 'static>(
         &mut self,
         map: impl FnOnce(Vec<KeyValue>) -> T + Send + 'static,
@@ -210,7 +214,7 @@ impl Keys {
         Ok((mapped, reserved.into_share(bytes)))
     }
 
-    /// The next keys up to `max_bytes`, for a member that reads through this node.
+    /// Reads the next keys, up to `max_bytes`, on behalf of a lagging member that has sent its read to this node.
     pub(crate) async fn next_within(
         &mut self,
         max_bytes: usize,
@@ -222,7 +226,7 @@ impl Keys {
         Ok((kvs, share))
     }
 
-    /// Reads the next chunk as the repeated protobuf field with this number, which is below 16.
+    /// Reads the next chunk, and encodes it as a repeated protobuf field with the number `field`, which must be below 16.
     ///
     /// # Errors
     /// Those of [`Self::next`].
@@ -232,7 +236,8 @@ impl Keys {
         self.encode_in(reserved, field).await
     }
 
-    /// Like [`Self::next_encoded`], for a chunk that is kept while others are read. Returns `None` instead of waiting for memory.
+    /// Like [`Self::next_encoded`], for a caller that keeps this chunk in memory while it reads further chunks. Returns `None`
+    /// instead of waiting for memory.
     ///
     /// # Errors
     /// The disk fails or hangs.
@@ -245,7 +250,8 @@ impl Keys {
         }
     }
 
-    /// Measures the protobuf length of the unread keys, and returns the listing with that length. It stops early above `max_bytes`.
+    /// Measures the protobuf length of the unread keys, and returns the read's progress (a `Listing`), which includes that
+    /// length. Measuring stops early once the length exceeds `max_bytes`.
     ///
     /// # Errors
     /// Those of [`Self::next`].
@@ -262,7 +268,7 @@ impl Keys {
         Ok(*self.listing.expect("no step has failed"))
     }
 
-    /// The memory that the keys would take. It stops early above `max_bytes`.
+    /// Measures the memory that the unread keys would take. Measuring stops early once the total exceeds `max_bytes`.
     async fn memory_bytes(mut self, max_bytes: usize) -> Result<usize, KvError> {
         if let Origin::Here(_) = self.origin {
             return Ok(self.measure(max_bytes).await?.measured_memory_bytes());
@@ -288,8 +294,9 @@ impl Keys {
         Ok(())
     }
 
-    /// Reserves memory for sorting (a workspace) if the read needs it. The `bytes` that `reserved` holds for a large reply are
-    /// released meanwhile, because the holders of workspaces may be waiting for them.
+    /// Reserves memory for sorting (a workspace) if the read needs it. The reply's own reservation, `reserved`, of size `bytes`,
+    /// is released first and taken again afterwards. Keeping it could deadlock, because reads that hold workspaces may be
+    /// waiting for that memory.
     async fn reserve_workspace_before(&mut self, reserved: Permit, bytes: usize) -> Result<Permit, KvError> {
         if !self.listing().needs_sort_memory() {
             return Ok(reserved);
@@ -342,7 +349,7 @@ impl Keys {
         F: Future<Output = Result<(Box<Listing>, T), KvError>>,
     {
         let Steps { replica, turns, .. } = &*self.steps;
-        // This wait needs no timeout, because each earlier step has its own.
+        // Waiting for a turn needs no timeout, because each read that holds a turn has its own timeout.
         let _turn = turns.acquire().await.expect("the semaphore is never closed");
         let listing = self.listing.take().expect("no keys are read after a step has failed");
         let (listing, mapped) = replica.read_in_time(deadline(), step(listing)).await??;

@@ -24,7 +24,8 @@ const SPAN_BYTES: usize = 80;
 /// How far a client's clock may be ahead when it asks for the present. A later time is a mistake, such as a wrong zone.
 const CLIENT_AHEAD_MAX_MS: u64 = 5_000;
 
-/// Serves clients' queries about past revisions.
+/// How far in the future a requested time may be, to allow for a client whose clock is ahead. A time further in the future is
+/// treated as a mistake, such as a wrong time zone.
 #[derive(Clone)]
 pub struct RevisionHistory {
     pub(crate) state: Arc<ReplicatedState>,
@@ -99,8 +100,8 @@ impl RevisionHistory {
         Ok((page, share))
     }
 
-    /// The sizes of the keys of a prefix and of their history, as far as they can be read until a deadline. They include
-    /// all earlier writes, but are not those of one revision.
+    /// Measures the sizes of the keys under `prefix` and of their history. The scan stops at `until`, even if it is incomplete.
+    /// The sizes include all writes made before the call, but the scan may see several revisions as it proceeds.
     ///
     /// # Errors
     /// The errors of a linearizable read.

@@ -1,10 +1,11 @@
-//! The two memory budgets (accounts) for decoded operations and for replies.
+//! Two memory budgets (accounts): one for the decoded operations of requests, and one for replies. Each is divided into pools.
 //!
-//! They belong to the admission of the client port, but only the service knows what a reply takes, and other members read
-//! through it too. A reply holds memory for the bytes that it has, until they are sent.
+//! The client port's other budgets are in the API's admission control. These two are here because only the service knows how
+//! much memory a reply takes, and because it also serves reads for other members. A reply holds a reservation for its bytes
+//! until they are sent.
 //!
 //! # Invariants
-//! A request that holds memory of one of these pools does not wait for more of the same pool. It takes a workspace
+//! A request that holds memory from a pool never waits for more from the same pool. It reserves memory for sorting (a workspace)
 //! before the memory for a large reply.
 
 use std::time::Duration;
@@ -15,14 +16,16 @@ use aspen_store::memory::fair_queue::{FairQueue, Flow, Permit};
 use aspen_store::state::query::FIRST_STEP_MAX_BYTES;
 use prost::Message;
 
-/// Memory that an operation of a transaction takes from its decoding until its reply is sent: its request, its listing and
-/// its response. An element of any other list in a request counts the same.
+/// The memory that is reserved for each operation of a transaction, from its decoding until its reply is sent. It covers the
+/// operation's request, the state of its range read, and its response. An element of any other list in a request counts the
+/// same.
 pub const OPERATION_BYTES: usize = 1_024;
 
 /// A request with at most this many operations reserves no memory for them. A write of Kubernetes has three.
 pub const UNCOUNTED_OPERATIONS_MAX_COUNT: usize = 8;
 
-/// Operations of a request that does not wait behind larger ones. A flat transaction within etcd's default limits has fewer.
+/// A request with at most this many operations reserves their memory from a separate pool, so it does not wait behind larger
+/// requests. A transaction without nesting that is within etcd's default limits has fewer.
 pub const FEW_OPERATIONS_MAX_COUNT: usize = 512;
 
 /// The most memory for one sort.
@@ -31,7 +34,8 @@ const WORKSPACE_MAX_BYTES: usize = 64 * 1024 * 1024;
 /// The most memory for the keys of one lease. A gRPC message must stay below 2 GiB.
 const LEASE_KEYS_MAX_BYTES: usize = 1024 * 1024 * 1024;
 
-/// Time that a request waits for a pool in which no memory is released. A client that reads nothing gives way sooner.
+/// How long a request waits for memory while none is released in its pool. A client that has stopped reading its reply loses its
+/// memory sooner than this.
 const WAIT_MS: u64 = 28_000;
 
 const _: () = assert!(WAIT_MS + limits::REQUEST_TIMEOUT_MS < limits::HTTP_REQUEST_TIMEOUT_MS);
@@ -40,14 +44,16 @@ const _: () = assert!(WAIT_MS + limits::REQUEST_TIMEOUT_MS < limits::HTTP_REQUES
 pub struct ReplyMemory {
     /// Memory for replies that are read at once instead of in chunks. They never wait behind large ones.
     pub(crate) small: Pool,
-    /// Memory for the pages of paginated reads, the chunks of long replies, and replies that hold all keys of a write.
+    /// Memory for the pages of paginated reads, the chunks of long replies, and writes' replies that hold all their keys at once.
     pub(crate) large: Pool,
-    /// Memory that a reply can do without: for caching chunks so that they are read only once, and for whole lines of JSON.
+    /// Optional memory, without which a reply can still be sent. It is used to cache chunks so that they are read only once, and
+    /// to hold whole lines of JSON.
     pub spare: FairQueue,
     /// Memory for sorting large ranges, and for listing the keys of large leases.
     pub(crate) workspaces: Pool,
     pub(crate) workspace_bytes: usize,
-    /// The most bytes of keys and values in a reply that is in memory all at once. Encoding it takes three times as much again.
+    /// The most bytes of keys and values in a reply that is in memory all at once. Encoding such a reply takes another three
+    /// times that memory.
     pub(crate) whole_max_bytes: usize,
     /// The most bytes of a lease's encoded keys. gRPC sends them without a copy, so they may take more than other replies.
     pub(crate) lease_keys_max_bytes: usize,
@@ -55,10 +61,11 @@ pub struct ReplyMemory {
     many_operations: Pool,
 }
 
-/// A memory pool whose waiting requests are counted in the metrics. The memory budget for open calls limits their number.
+/// A memory pool whose waiting requests are counted in the metrics. The number of waiting requests is limited elsewhere, by the
+/// memory budget for open calls.
 pub(crate) struct Pool(pub(crate) FairQueue);
 
-/// Counts a request as waiting until it is dropped.
+/// A guard that counts one request as waiting for memory, until the guard is dropped.
 struct Waiting;
 
 impl Default for ReplyMemory {
@@ -88,8 +95,9 @@ impl ReplyMemory {
         }
     }
 
-    /// Reserves the most memory that a write's reply may take, if the write returns keys and cannot leave them to be read later.
-    /// Such writes come from Aspen's own API, or from a cluster of version 1. It must be called before the write is proposed.
+    /// Reserves the most memory that a write's reply may take, if the reply must contain its keys at once, instead of reading
+    /// them from the history while it is sent. That is the case for writes that return keys through Aspen's own API, or in a
+    /// cluster of version 1. It must be called before the write is proposed.
     ///
     /// # Errors
     /// [`KvError::RepliesFull`] if memory stays short.

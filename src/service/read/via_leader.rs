@@ -1,11 +1,11 @@
-//! Reads through the leader, on a member that lags too far behind to answer them in time.
+//! Sends reads to the leader if this member lags too far behind to answer them in time.
 //!
-//! The member keeps waiting for its own state while it asks, and the first result counts. So a read is not
-//! delayed if the leader's build does not support these requests.
+//! While it asks the leader, the member also keeps waiting for its own state to catch up, and uses whichever is ready first. So
+//! a read is not delayed if the leader's build does not support these requests.
 //!
 //! # Invariants
-//! - An answer is returned only once this node has adopted the users and roles of the state that was read. The API checks
-//!   permissions again if they have changed.
+//! - An answer is returned only once this node has adopted the users and roles of the leader's state that was read. If the users
+//!   or roles have changed, the API checks the permissions again.
 //! - A reply that cannot be completed ends with an error.
 
 use std::pin::pin;
@@ -25,11 +25,11 @@ use tokio::time::Instant;
 use crate::routing::replicated_state::ReplicatedState;
 use crate::{deadline, left, millis};
 
-/// The most `Head` and `Begin` requests in flight. Each has its own stream, of which a connection has 1,024.
+/// The most `Head` and `Begin` requests in flight to the leader. Each takes one of the connection's 1,024 streams.
 const BEGINS_MAX_COUNT: usize = 512;
 
-/// The most `Next` and `Measure` requests in flight. Their chunks share the link with the entries that this
-/// node lacks.
+/// The most `Next` and `Measure` requests in flight to the leader. The limit is low because the chunks of keys share the network
+/// link with the log entries that this node needs to catch up.
 const STEPS_MAX_COUNT: usize = 8;
 
 /// The timeout of a `Next` or `Measure` request. The leader may wait for memory, and one key can have 10 MiB.
@@ -38,7 +38,8 @@ const STEP_TIMEOUT_MS: u64 = 30_000;
 /// Pause before the leader is asked again.
 const RETRY_INTERVAL_MS: u64 = 200;
 
-/// Age of this node's state above which it asks the leader for users and roles, and the pause between two such checks.
+/// If this node's state is older than this, the node asks the leader for the current users and roles. This is also the pause
+/// between two checks of the state's age.
 const AUTH_REFRESH_MS: u64 = 2_000;
 
 /// The most cursors that are queued for closing. Cursors that do not fit into the queue expire on the leader.
@@ -101,8 +102,8 @@ impl LeaderReads {
         self.state.lag.returned_but_unapplied()
     }
 
-    /// Repeats an attempt until it has a result. Returns `None` at the deadline, or if there is no other node
-    /// to ask.
+    /// Repeats `attempt`, a request to the leader, until it returns a result. Returns `None` at the deadline `until`, or if no
+    /// other node can be asked as the leader.
     pub(crate) async fn keep_asking<T, F>(&self, until: Instant, attempt: impl Fn() -> F) -> Option<T>
     where
         F: Future<Output = Option<T>>,
@@ -218,7 +219,7 @@ pub(crate) async fn first_of<T>(
         biased;
         ready = &mut here => match ready {
             Ok(()) => Ok(None),
-            // The leader may still answer, for example if only this node's disk hangs.
+            // The local wait has failed, but the leader may still answer, for example if only this node's disk hangs.
             Err(error) => at_leader.await.unwrap_or(Err(error)).map(Some),
         },
         answer = &mut at_leader => match answer {
@@ -262,8 +263,8 @@ async fn close_cursors(reads: Weak<LeaderReads>, mut closed: mpsc::Receiver<(Nod
     }
 }
 
-/// Keeps the users and roles of a lagging node fresh. It would otherwise refuse a new user without asking the leader, and
-/// continue the watches of a deleted one.
+/// Periodically fetches the users and roles from the leader while this node lags. Otherwise this node would refuse a newly added
+/// user without asking the leader, and would keep serving the watches of a deleted user.
 async fn refresh_auth(reads: Weak<LeaderReads>) {
     let pause = Duration::from_millis(AUTH_REFRESH_MS);
     loop {

@@ -1,7 +1,8 @@
-//! The last report of a backup chain's writer. Members exchange it in memory, so an idle cluster writes nothing.
+//! How far the continuous backup (the chain) can be restored, as last reported by the program that writes it. Members exchange
+//! this report in memory, so that an idle cluster writes nothing to its log.
 //!
 //! # Invariants
-//! The later report wins even if it names an earlier time, because its writer may have found the chain broken.
+//! A later report replaces an earlier one even if its restorable time is earlier, because the writer may have found the chain broken.
 
 use std::sync::{Mutex, MutexGuard};
 
@@ -11,8 +12,8 @@ use serde::{Deserialize, Serialize};
 /// the format must stay stable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ChainReport {
-    /// When a member received the report from the writer, in milliseconds since 1970. It is raised above the time of the previous
-    /// report if the clock is behind.
+    /// When a member received the report from the writer, in milliseconds since 1970. If that member's clock is behind, the
+    /// value is raised above the previous report's, so that the new report still counts as later.
     arrived_ms: u64,
     /// The time up to which the chain is restorable, in milliseconds since 1970.
     pub restorable_ms: u64,

@@ -1,4 +1,5 @@
-//! What this node's settings declare. The declarations of other members are in their reports.
+//! The settings that this node reports to the other members, called its declaration. The declarations of other members are in
+//! their reports.
 
 use std::sync::{Mutex, MutexGuard};
 

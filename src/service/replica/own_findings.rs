@@ -1,14 +1,16 @@
-//! The findings that only this node can make. Its report carries them to `aspen doctor` on any member.
+//! The problems (findings) that only this node can detect. They are part of this node's report, so `aspen doctor` shows them on
+//! any member.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 
 use aspen_model::Finding;
 
-/// The code of the finding that a node has refused its last reload, and the `source` under which it is set. It must stay stable.
+/// The code of the finding that this node has refused the last reload of its settings. It is also the `source` under which that
+/// finding is stored. It must stay stable.
 pub const RELOAD_REFUSED: &str = "reload_refused";
 
-/// The current findings of each task. Their messages name the node that they are about.
+/// This node's current findings, by the name of the task that made them. Each finding's message names the node that it is about.
 #[derive(Default)]
 pub struct OwnFindings(Mutex<BTreeMap<&'static str, Vec<Finding>>>);
 

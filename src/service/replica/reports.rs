@@ -1,10 +1,12 @@
-//! The table of the members' reports, with a row for each member.
+//! A cache of the members' status reports, with one row for each member.
 //!
-//! A reader says how old a row may be, and waits for a call to each member whose row is older. One task, the poller in the
-//! crate `cluster`, makes all calls. Services that run without actors have no poller, and must not wait for the table.
+//! A reader says how old a row may be. For each row that is older, it waits until the member has been asked again (a call). One
+//! task, the poller in the crate `cluster`, makes all calls. Services that run without actors have no poller, and must not wait
+//! for the table.
 //!
 //! # Invariants
-//! - The age of a row counts from the start of its call. With an age of zero, a reader gets only calls that began after it asked.
+//! - The age of a row counts from the start of the call that filled it. A reader that demands an age of zero gets only results
+//!   of calls that began after it asked.
 //! - A call never waits for another, so an unresponsive member delays a reader by one timeout at most.
 //! - The outcome of a call never replaces that of a later one.
 
@@ -28,7 +30,8 @@ const DEPARTED_KEPT: Duration = Duration::from_secs(60 * 60);
 /// members is not running.
 pub const POLLER_TIMEOUT_MS: u64 = 2_000;
 
-/// How long a node that has begun to serve waits for the voters' first reports, which carry their clocks. A member redials within a second.
+/// How long a node that has begun to serve waits for the voters' first reports, from which it learns their clocks. This leaves
+/// time to connect, because a member retries a connection within a second.
 pub const CLOCKS_WAIT_MS: u64 = 1_500;
 
 const _: () = assert!(limits::REQUEST_TIMEOUT_MS + CLOCKS_WAIT_MS < limits::CLIENT_ATTEMPT_TIMEOUT_MS);
@@ -36,7 +39,7 @@ const _: () = assert!(limits::REQUEST_TIMEOUT_MS + CLOCKS_WAIT_MS < limits::CLIE
 /// The outcome of asking a member for its report, with the offset of the member's clock if it has answered.
 pub type Answer = (NodeView, Option<ClockOffset>);
 
-/// What the members have reported to this process.
+/// The status reports that this node has received from the members since its start.
 pub struct Reports {
     members: Box<dyn Fn() -> Vec<NodeId> + Send + Sync>,
     rows: watch::Sender<BTreeMap<NodeId, Row>>,
@@ -73,10 +76,10 @@ pub struct Call {
 #[derive(Default)]
 struct Row {
     is_due: bool,
-    /// The number of the last call that has begun, and when it did.
+    /// The number of the last call to this member that has begun. The next field is when it began.
     begun: u64,
     begun_at: Option<Instant>,
-    /// The highest number of a call that has ended, and its outcome.
+    /// The highest number among the calls to this member that have ended. The next field is that call's outcome.
     ended: u64,
     answer: Option<Answer>,
     last: Option<Reported>,
@@ -127,7 +130,7 @@ impl Reports {
         }
     }
 
-    /// Returns a view of each member, from a call that began less than `max_age` ago.
+    /// Returns each member's report, or the reason why there is none, from a call that began less than `max_age` ago.
     pub async fn views(&self, max_age: Duration) -> Vec<NodeView> {
         self.answers(max_age).await.into_iter().map(|(view, _)| view).collect()
     }
@@ -174,8 +177,8 @@ impl Reports {
         departed.filter_map(|(_, row)| row.last.as_ref()?.downgrade.clone()).collect()
     }
 
-    /// Schedules the calls that are made even if no reader asks: to members that are new, have not answered,
-    /// or have an old row.
+    /// Schedules the routine requests for reports, which are made even if no reader asks. They go to members that are new, have
+    /// not answered, or whose last report is old.
     pub fn schedule(&self) {
         self.demand(|row| {
             let is_retry_due = row.has_failed() && row.ended >= row.begun;
@@ -207,16 +210,17 @@ impl Reports {
             let Some(reported) = reported else { return };
             let member_name = row.left_at.is_none().then(|| reported.name.clone());
             row.last = Some(reported);
-            // A machine that has returned under a new ID declares its downgrade terms again, so the report of
-            // its old ID is dropped.
+            // If this machine has rejoined under a new ID, drop the report kept for its old ID. The new report carries the
+            // machine's downgrade settings again.
             for departed in rows.values_mut().filter(|row| row.left_at.is_some()) {
                 departed.last.take_if(|last| Some(&last.name) == member_name.as_ref());
             }
         });
     }
 
-    /// Adds rows for new members, and drops those of nodes that left `DEPARTED_KEPT` ago. Returns the calls whose numbers
-    /// `call_of` gives for the members' rows, and wakes the polling task if a call is due.
+    /// Passes each member's row to `call_of`, which returns the number of a call to that member, if any. Returns those calls,
+    /// and wakes the polling task if a call is due. It first adds rows for new members, and drops the rows of nodes that left
+    /// more than `DEPARTED_KEPT` ago.
     fn demand(&self, call_of: impl Fn(&mut Row) -> Option<u64>) -> Vec<Call> {
         let members = (self.members)();
         let mut calls = Vec::new();

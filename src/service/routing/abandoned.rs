@@ -1,7 +1,6 @@
-//! Keeps a write from being sent or retried after its caller has gone. An attempt that was already sent still
-//! gets its reply.
+//! Keeps a write from being sent or retried after its caller has gone. An attempt that was already sent still gets its reply.
 //!
-//! The client may have written a newer value through another member since, which a late attempt would overwrite.
+//! The reason is that the client may since have written a newer value through another member, which a late attempt would overwrite.
 
 tokio::task_local! {
     static ABANDONED: ();

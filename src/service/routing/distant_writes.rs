@@ -1,8 +1,8 @@
-//! Writes at a distant follower, which take one round trip to the leader instead of two.
+//! Lets a follower far from the leader answer its clients' writes after one round trip to the leader instead of two.
 //!
-//! The follower gives the write a nonce. While the leader has such a write in flight, it announces its
-//! flushes, so that the follower commits and applies the write by itself (`consensus/follower_commit.rs`).
-//! The leader's reply still comes, and is used if it comes first.
+//! The follower tags the write with a nonce, by which it recognizes the write in the log. While the leader has such a write in
+//! flight, it notifies the followers each time it has flushed its log. The follower can then commit and apply the write by
+//! itself (`consensus/follower_commit.rs`). The leader still replies, and that reply is used if it comes first.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -28,8 +28,8 @@ pub(crate) const ANSWERED_TOTAL: &str = "aspen_raft_follower_answered_writes_tot
 /// each of the leader's log flushes would cost more than it saves.
 const DISTANT_FROM: Duration = Duration::from_millis(5);
 
-/// The number of recent round trips that are kept. Only the shortest is used, because the others may have
-/// waited behind writes.
+/// The number of recent round-trip times to the leader that are kept. Only the shortest is used, because the other measurements
+/// may include time spent queued behind writes.
 const ROUND_TRIPS_KEPT_COUNT: usize = 16;
 
 /// The most notifications of the leader's log flushes that are queued at a follower. Further ones are dropped, which only delays a commit.
@@ -80,9 +80,11 @@ impl DistantWrites {
         round_trips.truncate(ROUND_TRIPS_KEPT_COUNT);
     }
 
-    /// Registers a write so that this node can answer it as soon as it has applied it. Returns `None` unless this node is a
-    /// distant follower that can commit by itself, and the write is a put, a delete, a transaction or a lease grant. Other
-    /// writes, such as permission changes and lease revocations, affect the leader's decisions, so only the leader answers them.
+    /// Registers a write so that this node can answer it as soon as it has applied it. Returns `None` unless both hold:
+    ///
+    /// - This node is a distant follower that can commit by itself.
+    /// - The write is a put, a delete, a transaction or a lease grant. Other writes, such as permission changes and lease
+    ///   revocations, affect the leader's decisions, so only the leader answers them.
     pub(crate) fn register(&self, request: &Request) -> Option<AwaitedWrite<'_>> {
         let Replica { raft, reader, .. } = &*self.replica;
         let is_eligible =
@@ -96,7 +98,7 @@ impl DistantWrites {
         is_eligible.then(|| reader.awaited_writes().register())
     }
 
-    /// Announces this leader's flushes until the result is dropped.
+    /// Makes this leader notify the other voters of each flush of its log, until the returned guard is dropped.
     pub(crate) fn announce(&self) -> Announcing<'_> {
         self.held.fetch_add(1, Ordering::Relaxed);
         // If the channel is full, the task will wake anyway.
@@ -114,8 +116,9 @@ impl DistantWrites {
     }
 }
 
-/// Announces each flush to both other voters while distant writes are in flight. The voter that did not
-/// forward the writes needs the announcements too, because its reads wait for every announced entry.
+/// The leader's task that notifies the other two voters of each flush of its log, while writes from a distant follower are in
+/// flight. The voter that did not forward the writes is notified too, because its linearizable reads must wait for every
+/// announced entry.
 async fn announce(
     raft: RaftHandle,
     consensus: Arc<ConsensusState>,

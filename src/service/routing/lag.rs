@@ -14,12 +14,12 @@ use crate::replica::Replica;
 /// if a packet is lost between sites. In the simulation it is short, so that many reads go through the leader.
 const APPLY_WAIT_MS: u64 = if cfg!(madsim) { 3 } else { 250 };
 
-/// Extra time that a stale read waits for a new leader once the old one counts as lost. After that, the read may return an older
-/// state than this node's clients have seen.
+/// Extra time that a stale read waits for a new leader, once the old leader counts as lost. The read waits so that this node can
+/// apply the newest revision that its clients have seen. After this time, it may return an older state.
 const ELECTION_WAIT_MS: u64 = 1_000;
 
-/// The longest time without a message from a leader for which a stale read keeps waiting, whatever the
-/// election timeout is. The rest of the request's time is for the read itself.
+/// The longest time for which a stale read keeps waiting for this node to catch up while no leader is heard, whatever the
+/// election timeout is. It leaves one second of the request's timeout for the read itself.
 const SILENCE_MAX_MS: u64 = limits::REQUEST_TIMEOUT_MS - 1_000;
 
 /// Tracks whether this node applies entries too late for requests to wait, and whether its clients have seen a newer state than it has.
@@ -27,8 +27,8 @@ pub(crate) struct Lag {
     replica: Arc<Replica>,
     /// The highest log index for which a request gave up waiting, because this node had not applied it in time, or 0.
     overdue_index: AtomicU64,
-    /// The term in which `overdue_index` was set, and outside which it is ignored. The next leader's log may
-    /// never get that far.
+    /// The term in which `overdue_index` was set. In any other term `overdue_index` is ignored, because the next leader's log
+    /// may never reach that index.
     overdue_term: AtomicU64,
     /// The highest revision that a client got before this node had applied it.
     shown: AtomicU64,
@@ -89,8 +89,8 @@ impl Lag {
             .filter(|shown| *shown > self.replica.reader.revision())
     }
 
-    /// Waits until this node has applied a revision. Unless it leads, it gives up once it has heard no leader for the time that a
-    /// failover should take, which is at most `SILENCE_MAX_MS`.
+    /// Waits until this node has applied `revision`. A node that does not lead gives up once it has heard no leader for as long
+    /// as a failover should take, and after `SILENCE_MAX_MS` at most.
     pub(crate) async fn applied_or_cut_off(&self, revision: Revision) {
         let Replica { reader, consensus, timings, started_at, .. } = &*self.replica;
         let applied = async {
@@ -127,8 +127,9 @@ impl Lag {
         self.has_caught_up.store(true, Ordering::Release);
     }
 
-    /// Whether the state includes all that clients got from this node before it restarted. No file records that revision,
-    /// but it was committed before the start.
+    /// Whether this node's state includes every revision that it returned to clients before it restarted. The highest such
+    /// revision is not stored on disk. But it was committed before the restart, so catching up with the leader once after the
+    /// start is enough.
     pub(crate) fn has_caught_up_since_start(&self) -> bool {
         let Replica { reader, consensus, started_at, .. } = &*self.replica;
         self.has_caught_up.load(Ordering::Acquire)

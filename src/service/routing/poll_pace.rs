@@ -1,7 +1,8 @@
 //! Decides in which heartbeat intervals a follower polls its leader.
 //!
-//! Heartbeats carry the leader's view too, but a poll returns a view that is up to one interval newer, and
-//! measures the round trip. That matters only to writes and stale reads.
+//! A poll returns the leader's view: when a majority last confirmed the leader, and each member's progress. Heartbeats carry the
+//! view too, but a poll's is up to one interval newer, and a poll also measures the round trip. Only writes and stale reads
+//! benefit from that, so an idle follower skips polls.
 //!
 //! # Invariants
 //! A poll is skipped only if the last heartbeat was on time and carried a view.
@@ -10,7 +11,7 @@ use std::time::Duration;
 
 use aspen_model::NodeId;
 
-/// Heartbeat intervals without a change after which a follower is idle.
+/// A follower counts as idle once its `Activity` has not changed for this many heartbeat intervals.
 const IDLE_AFTER_INTERVALS: u32 = 25;
 
 /// The values that stay the same while a follower is idle.
@@ -31,7 +32,7 @@ pub(crate) struct PollPace {
 
 impl PollPace {
     /// Whether to poll the leader now. It must be called once in each `interval`. `carried_ago` is the time since a heartbeat
-    /// last carried what a poll would return.
+    /// last carried the leader's view, which is what a poll would return.
     pub fn is_due(&mut self, activity: Activity, carried_ago: Option<Duration>, interval: Duration) -> bool {
         let is_unchanged = self.activity.replace(activity) == Some(activity);
         self.unchanged_count = if is_unchanged { self.unchanged_count.saturating_add(1) } else { 0 };

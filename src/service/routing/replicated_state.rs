@@ -58,14 +58,15 @@ impl ReplicatedState {
         self.await_linearizable(deadline()).await
     }
 
-    /// Sends a validated request to the leader, on this node or another, and returns the reply. Unless this node lags, it waits
-    /// up to `OWN_APPLY_TIMEOUT_MS` to apply the write too, so that its own reads and watches show what its clients have written.
+    /// Sends a validated request to the leader, on this node or another, and returns the reply. Unless this node lags, it then
+    /// waits up to `OWN_APPLY_TIMEOUT_MS` until this node has applied the write too. That way this node's reads and watches show
+    /// what its clients have written.
     pub(crate) async fn run(&self, mut request: Request, until: Instant) -> Result<Reply, KvError> {
         Ok(self.run_at_index(&mut request, until).await?.1)
     }
 
-    /// Like [`Self::run`], and also returns the log index. Afterwards `request` has the fields with which it
-    /// was logged, but its values are not compressed.
+    /// Like [`Self::run`], and also returns the log index. It updates `request` to match what was logged, except that the values
+    /// in `request` stay uncompressed.
     pub(crate) async fn run_at_index(
         &self,
         request: &mut Request,
@@ -126,8 +127,8 @@ impl ReplicatedState {
         loop {
             let term = replica.term();
             let index = self.confirmed_index(until).await?;
-            // The index may be that of an entry which the leader has flushed but not committed, and which can be lost with that
-            // leader. So a new term needs a new read index.
+            // The read index may belong to an entry that the leader has flushed but not committed. That entry can be lost if the
+            // leader changes, so get a new read index whenever the term changes.
             let applied = async {
                 let pause = Duration::from_millis(replica.timings.heartbeat_interval_ms);
                 while tokio::time::timeout(pause, replica.reader.applied(index)).await.is_err() {
@@ -212,7 +213,8 @@ async fn confirm_read_index(router: Arc<Router>, reads: Vec<()>) -> Result<Vec<u
     match router.lead_or_forward(request, true, limits::REQUEST_TIMEOUT_MS).await {
         Ok(ForwardReply::ReadIndex(index)) => Ok(vec![index; reads.len()]),
         Ok(other) => panic!("a read index was answered with {other:?}"),
-        // A read changes nothing, so an unknown outcome means only that the leadership was not confirmed.
+        // A read changes nothing, so its outcome is never reported as unknown. Here that error means only that the leadership
+        // was not confirmed.
         Err(ClusterError::Kv(KvError::OutcomeUnknown { waited_ms })) => {
             router.replica.ensure_member()?;
             let reason = "the leader could not confirm with a majority that it still leads".to_owned();

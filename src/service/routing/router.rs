@@ -60,8 +60,8 @@ impl Router {
         }
     }
 
-    /// Serves a request on this node, which leads. A control call still goes through this node's control
-    /// actor, like the calls from other members.
+    /// Serves a request on this node, which leads. A control call, such as a membership change, still goes through this node's
+    /// control actor, like the control calls from other members.
     pub(crate) async fn lead(&self, request: &ForwardRequest, bound_ms: u64) -> Attempt<ForwardReply> {
         let Some(control) = self.control_for(request) else {
             return self.serve_here(request.clone(), bound_ms).await;
@@ -87,8 +87,9 @@ impl Router {
         // changes.
         let deposed = async {
             consensus.deposed(raft, leader).await;
-            // If any leader was heard just now, the old one may have transferred the leadership, and then it
-            // still answers. A request that cannot be sent again would fail without that answer.
+            // If any leader was heard just now, the old leader may merely have transferred the leadership, and will still
+            // answer. Wait a little for that answer if the request cannot be sent again, because the request would fail without
+            // it.
             let timeout = Duration::from_millis(timings.election_timeout_min_ms);
             if !repeatable && consensus.last_heard().is_some_and(|silent| silent < timeout) {
                 tokio::time::sleep(timeout).await;

@@ -1,4 +1,5 @@
-//! Queues machines' requests for new node IDs (applications) for the reconciler's next round. The control actor bounds their number.
+//! Queues applications, which are machines' requests for new node IDs, until the next round of the reconciler (the leader's loop
+//! that changes the membership). The control actor, through which they arrive, limits their number.
 
 use std::sync::{Mutex, MutexGuard};
 

@@ -18,7 +18,8 @@ pub(crate) struct Changes {
     pub(crate) replica: Arc<Replica>,
     pub(crate) leader: Arc<Leader>,
     pub(crate) operations: Operations,
-    /// Held by a membership change from before it records which members are to leave until it has ended.
+    /// Allows one membership change at a time. A change takes this lock before it records which members are to leave, and holds
+    /// it until it has ended.
     pub(super) turn: tokio::sync::Mutex<()>,
 }
 
@@ -42,9 +43,9 @@ impl Changes {
         }
     }
 
-    /// Checks that a node answers with the expected identity, and then runs `add`. A previously unknown node
-    /// is forgotten again if it was not added. Otherwise it would stay admitted even after its ticket was
-    /// revoked, because no removal from the membership would ever name it.
+    /// Checks that `peer` answers with the expected identity, and then runs `add`, which adds it to the membership. If a
+    /// previously unknown peer ends up not being added, this node forgets it again. Otherwise the peer could still connect after
+    /// its ticket was revoked, because only a removal from the membership would end that, and it was never a member.
     pub(crate) async fn introduce_and_add(
         &self,
         peer: &Peer,
@@ -65,8 +66,8 @@ impl Changes {
         added
     }
 
-    /// Whether the membership has this node with this key. That can be so after an error, if the node was
-    /// added but did not catch up in time.
+    /// Whether the membership contains this node ID with this public key. It may do so even after adding the node returned an
+    /// error, if the node was added but did not catch up in time.
     fn has_member(&self, Peer { node_id, info }: &Peer) -> bool {
         observe::with_metrics(&self.replica.raft, |metrics| {
             let known = metrics.membership_config.get_node(node_id);

@@ -1,8 +1,10 @@
-//! Records that a member is to leave before its removal or replacement begins, so that any leader can complete it.
+//! Records that a member is to leave before its removal or replacement begins, so that any later leader can complete the change.
+//!
+//! Such a departure record names the leaving member and, for a replacement, its successor.
 //!
 //! # Invariants
-//! - A record has no effect until its member has lost the vote, or its successor is a member. A request that
-//!   demotes that member or adds that successor for another reason deletes the record first.
+//! - A record has no effect until the leaving member is no longer a voter, or its successor has become a member. An unrelated
+//!   request that demotes the leaving member or adds the successor deletes the record first.
 //! - A request that is refused leaves the records as they were.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,8 +34,8 @@ pub(super) async fn add(
         let membership =
             observe::with_metrics(&admissions.replica.raft, |metrics| metrics.membership_config.clone());
         let is_learner = membership.membership().non_write_voter_ids().any(|id| id == new.node_id);
-        // The replacement is recorded only for a new node, or a learner with the same key. A voter needs no catching up, and a
-        // member with another key is refused.
+        // Record the replacement only if `new` is not a member yet, or is already a learner with the same key. If `new` is
+        // already a voter, it needs no catching up. If its ID belongs to a member with another key, the request is refused.
         let is_successor =
             |known: &NodeInfo| replaces.is_some() && is_learner && known.public_key == new.info.public_key;
         if membership.get_node(&new.node_id).is_none_or(is_successor) {
@@ -75,7 +77,7 @@ fn prepare(departures: &mut Departures, voters: &BTreeSet<NodeId>, change: &Memb
     }
 }
 
-/// The voters that stay as learners after `change`. Only an operator requests that.
+/// The voters that `change` demotes to learners without removing them. Only an operator requests such a demotion.
 fn demoted(voters: &BTreeSet<NodeId>, change: &MembershipChange) -> BTreeSet<NodeId> {
     &(voters - &change.voters_after(voters)) - &change.remove
 }

@@ -68,7 +68,7 @@ impl Admissions {
         self.propose(Admission::redeem(hash, joiner)).await
     }
 
-    /// Whether this leader has applied all that was committed before it was elected.
+    /// Whether this leader has applied an entry of its own term, and therefore everything that was committed before its election.
     pub(super) fn has_applied_an_own_entry(&self) -> bool {
         observe::with_metrics(&self.replica.raft, |metrics| {
             metrics.last_applied.is_some_and(|applied| applied.leader_id == *metrics.vote.leader_id())
@@ -76,13 +76,13 @@ impl Admissions {
     }
 
     /// Writes to the Raft log what each member reported when it connected: its data directory's random ID (incarnation), its
-    /// start count and its supported cluster version. It skips what the state has already.
+    /// start count and its supported cluster version. Facts that the replicated state already has are skipped.
     pub(crate) async fn note_members(&self) {
         let Ok(known) = self.replica.reader.admitted() else { return };
         let is_unrecorded = |node_id: NodeId, key: &PublicKey, process: &Process| {
             let known = known.iter().find(|(id, known)| (*id, &known.public_key) == (node_id, key));
-            // Every start is recorded, even with an unchanged build, so that reports from before that start
-            // can be recognized as outdated.
+            // Every start of a member is recorded, even if its build is unchanged, so that the member's reports from before that
+            // start can be recognized as outdated.
             known.is_none_or(|(_, known)| {
                 known.incarnation == process.incarnation && known.starts < process.starts
             })
@@ -114,7 +114,8 @@ impl Admissions {
     pub(crate) async fn propose(&self, admission: Admission) -> Attempt<NodeId> {
         let request =
             Request { accepted_at_ms: self.replica.reader.clock().now_ms(), ..Request::new(admission) };
-        // A leader that has applied an entry of its own term knows the cluster's version.
+        // A new leader's cluster version may be outdated until it has applied an entry of its own term. Until then, a version
+        // that is too low leads to a retry instead of a refusal.
         let is_current = self.has_applied_an_own_entry();
         let supported = self.replica.ensure_version(request.needs());
         if supported.is_err() && !is_current {

@@ -1,8 +1,9 @@
-//! The leader's records of machines.
+//! The leader's records of the cluster's machines, each identified by its public key.
 //!
-//! From cluster version 4 on they are in the state. Below it the leader keeps them in memory, and the state records only which
-//! machines the leader removes automatically (`AutomaticRemoval`). Such a machine is released: it may join again with its key,
-//! which is refused after any other removal.
+//! From cluster version 4 on, the records are in the replicated state. Below version 4 the leader keeps them in memory, and the
+//! state records only which machines the leader removes automatically (`AutomaticRemoval`).
+//!
+//! An automatically removed machine is called released: it may join again with its key. After any other removal, the key is refused.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::MutexGuard;
@@ -36,8 +37,8 @@ impl Admissions {
         self.log(Machine::record(machines)).await
     }
 
-    /// Records machines before a step of the reconciler, so that every member knows which of them are removed automatically, and
-    /// may therefore rejoin with their keys.
+    /// Stores the records of `machines` before the reconciler changes the membership. Every member then knows which of these
+    /// machines are being removed automatically, and may therefore rejoin with their keys.
     pub(crate) async fn release(&self, machines: Vec<(PublicKey, Machine)>) -> Result<(), ClusterError> {
         let reader = &self.replica.reader;
         let has_rows = self.replica.cluster_version()? >= ClusterVersion::FOURTH;
@@ -55,8 +56,9 @@ impl Admissions {
         self.record_machines(machines).await
     }
 
-    /// Revokes the records that let these members rejoin after an automatic removal. So an operator's removal locks their keys
-    /// out even if the reconciler had begun to remove them, and the reconciler does not undo an operator's demotion.
+    /// Revokes the records that would let `members` rejoin after an automatic removal. This has two effects: an operator's
+    /// removal locks out a member's key even if the reconciler had already begun to remove that member, and the reconciler does
+    /// not undo an operator's demotion.
     pub(super) async fn bar(&self, members: &BTreeSet<NodeId>) -> Result<(), ClusterError> {
         let membership =
             observe::with_metrics(&self.replica.raft, |metrics| metrics.membership_config.clone());

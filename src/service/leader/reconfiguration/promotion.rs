@@ -1,7 +1,6 @@
-//! Checks by their reports that the learners which an operator promotes have applied the data, and have disk space.
+//! Checks, before an operator's promotion of learners, that their reports show that they have applied the data and have disk space.
 //!
-//! The membership change itself checks the learners' logs. That is the only check for a learner that sends no
-//! report.
+//! The membership change itself checks the learners' logs. That is the only check for a learner that sends no report.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,11 +14,12 @@ use super::join::Admissions;
 use super::version::poll_members;
 use crate::replica::Replica;
 
-/// Pause between two polls of a learner that is behind. One that keeps up needs a single pause at most.
+/// Pause between two polls of a learner that has not caught up yet. A learner that keeps up with the log is ready after one
+/// pause at most.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A member's progress in applying the log and its disk status, from its polled report. If that report has no disk status, the
-/// member's last disk report is used.
+/// Returns how far the member `id` has applied the log, and its disk status, from its entry in `reports`. If that entry has no
+/// disk status, the status that the member last sent to the leader about its unhealthy disk is used.
 pub(crate) fn condition(replica: &Replica, reports: &BTreeMap<NodeId, Report>, id: NodeId) -> Condition {
     let polled = reports.get(&id).map(|report| report.condition).unwrap_or_default();
     let disk = polled.disk.or_else(|| replica.disk_reports.unhealthy(std::time::Instant::now()).remove(&id));

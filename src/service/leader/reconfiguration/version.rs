@@ -1,8 +1,8 @@
-//! Raises the cluster version on the leader, when it is due or an operator finalizes the upgrade.
+//! Raises the cluster version on the leader, when that is due or an operator finalizes the upgrade.
 //!
 //! # Invariants
-//! Before it ends a downgrade window, the leader polls all members again. The log entry that raises the
-//! version also carries the audit record.
+//! Raising the version ends the downgrade window, in which members can still return to their old build. The leader polls all
+//! members again before it does so. The log entry that raises the version also carries the audit record.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,7 +22,8 @@ use crate::audit_line;
 use crate::replica::Replica;
 use crate::upgrade::Upgrade;
 
-/// How long `finalize` waits for the members' reports. A member that has just started connects its control actor within a second.
+/// How long `finalize` waits for the members' reports. Even a member that has just started can be asked within a second, once
+/// its control actor has connected.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 const ANSWER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -36,7 +37,7 @@ pub(crate) async fn raise(admissions: &Admissions) {
 async fn raise_if_due(admissions: &Admissions) -> Result<(), ClusterError> {
     let replica = &admissions.replica;
     let _turn = admissions.version_lock.lock().await;
-    // A new leader may not have applied the entry yet with which its predecessor raised the version.
+    // The previous leader may have raised the version already, with an entry that this new leader has not applied yet.
     let is_current = admissions.has_applied_an_own_entry();
     let upgrade = Upgrade::of(replica)?;
     let Some(to) = upgrade.due() else { return Ok(()) };
@@ -104,7 +105,8 @@ async fn end_window(admissions: &Admissions, to: ClusterVersion, cause: &str) ->
     let detail = format!("from {} to {to}: {cause}", replica.cluster_version()?);
     let record = replica.audit_record("leader", "cluster version", &detail);
     propose(admissions, Op::Admission(Admission::raise_version(to)), record.clone()).await?;
-    // The entry has no effect if a member with an older build was recorded just before it.
+    // Check that the version has really risen. The entry that raises it has no effect if the log recorded a member with an older
+    // build just before.
     let after = Upgrade::of(replica)?;
     let (record, result) = if after.version >= to {
         tracing::info!("raised the cluster version to {to}, which all members support");

@@ -1,8 +1,9 @@
-//! Runs this member's timer of the downgrade window: the time after an upgrade in which the old build can still return (ADR 0031).
+//! Runs this member's timer of the downgrade window: the time after an upgrade in which members can still return to the old
+//! build (ADR 0031).
 //!
 //! # Invariants
-//! The timer adds only time of the monotonic clock in which all members were recorded as upgraded. It never reads the
-//! time of day, so it can be late but not early.
+//! The timer advances only while all members are recorded as upgraded. It uses the monotonic clock and never the time of day, so
+//! the window can end late but not early.
 
 use std::time::Duration;
 
@@ -21,8 +22,8 @@ use crate::{Services, deadline};
 const POLL_MIN_INTERVAL: Duration = Duration::from_millis(25);
 const POLL_MAX_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The pause between two writes of the timer to disk grows from this minimum to the maximum below, so that a node that keeps
-/// restarting loses little of the counted time.
+/// The first and shortest pause between two writes of the downgrade timer to disk. The pause then grows to the maximum below. It
+/// starts short so that a node that keeps restarting loses little of the counted time.
 const SAVE_MIN_INTERVAL: Duration = Duration::from_millis(250);
 const SAVE_MAX_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -80,8 +81,8 @@ async fn tick(services: &Services, counted_at: &mut Option<Instant>) -> Result<W
     replica.reports.views(POLL_MIN_INTERVAL).await;
     let mut upgrade = Upgrade::of(replica)?;
     if !upgrade.outdated().is_empty() {
-        // Catch up first: a member that replays its log must not mistake old records of builds for a
-        // downgrade.
+        // Catch up with the leader first. A member that replays its log sees outdated records of the members' builds, and must
+        // not mistake them for a downgrade.
         state.await_linearizable(deadline()).await?;
         upgrade = Upgrade::of(replica)?;
     }

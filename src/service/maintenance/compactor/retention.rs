@@ -1,13 +1,13 @@
 //! Decides which history the automatic compaction discards by default.
 //!
-//! Revisions carry no time. A revision's age counts from when this process first saw it applied, on the monotonic
-//! clock. That is never before it was written, so after a restart or on a node that lagged history only looks younger
-//! than it is.
+//! The age of a revision comes from no stored timestamp. It counts from when this process first saw the revision applied, on the
+//! monotonic clock. That is never before the revision was written. So after a restart, or on a node that lagged, history can
+//! look younger than it is, but never older.
 //!
 //! # Invariants
 //! - Unless a disk is short of space, a revision stays readable for `min_age` after it was the newest one.
-//! - History older than `min_age` is compacted once all history exceeds `HISTORY_DEFAULT_REVISIONS` by a
-//!   tenth, or the old part exceeds `OLD_MAX_BYTES` by a tenth.
+//! - History older than `min_age` is compacted once the whole history exceeds `HISTORY_DEFAULT_REVISIONS` by a tenth, or the
+//!   part older than `min_age` exceeds `OLD_MAX_BYTES` by a tenth.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -19,11 +19,12 @@ use tokio::time::Instant;
 
 use super::CHECK_INTERVAL_MS;
 
-/// The most revisions whose times are remembered. With a long `min_age`, not every check adds a sample.
+/// The most samples that are kept, each a revision and the time when it was first seen. If `min_age` is long, some periodic
+/// checks add no sample, to stay within this number.
 const SAMPLES_MAX_COUNT: u32 = 4_096;
 
-/// The most bytes of overwritten and deleted values in history that is older than `min_age`. Every snapshot
-/// copies them.
+/// The most bytes of overwritten and deleted values that are kept in history older than `min_age`. They are limited because
+/// every snapshot copies them.
 const OLD_MAX_BYTES: u64 = 256 * 1024 * 1024;
 
 /// While a disk is short of space, the history is limited to that disk's reserve divided by this number.
@@ -39,12 +40,13 @@ pub(super) struct Extent {
     pub(super) compacted: Revision,
 }
 
-/// The revision to compact at, if the history is more than a tenth over `keep` revisions.
+/// The revision to compact at in order to keep `keep` revisions, or `None` unless the history exceeds that number by more than 10%.
 pub(super) fn over_count(Extent { newest, compacted }: Extent, keep: u64) -> Option<Revision> {
     (newest.0.saturating_sub(compacted.0) > keep + keep / 10).then(|| Revision(newest.0 - keep))
 }
 
-/// The limit of the history in bytes, given the reserve of a disk that is short of space.
+/// The most bytes of history to keep. `short_disk_reserve` is set while a disk is short of space, to the bytes that this disk
+/// keeps free for deletes and compaction.
 pub(super) fn max_bytes(short_disk_reserve: Option<u64>) -> u64 {
     short_disk_reserve
         .map_or(OLD_MAX_BYTES, |reserve| OLD_MAX_BYTES.min(reserve / SHORT_DISK_RESERVE_DIVISOR))
@@ -54,7 +56,8 @@ pub(super) fn max_bytes(short_disk_reserve: Option<u64>) -> u64 {
 pub(super) struct Retention {
     /// Age below which history is kept.
     min_age: Duration,
-    /// When revisions were first seen, the oldest first: at most one for each check within `min_age`.
+    /// Samples from the last `min_age`, the oldest first. Each is a time and the revision that was the newest then. Each
+    /// periodic check adds at most one.
     recent: VecDeque<(Instant, Revision)>,
     /// A revision that existed `min_age` ago.
     old: Revision,
@@ -66,7 +69,7 @@ impl Retention {
         Self { min_age, recent: VecDeque::new(), old: Revision::default(), sizes: None }
     }
 
-    /// Notes the newest revision of this moment.
+    /// Records that `newest` is the newest revision right now, so that its age is known later.
     pub(super) fn note(&mut self, newest: Revision) {
         let now = Instant::now();
         let spacing = self.min_age / SAMPLES_MAX_COUNT;
@@ -95,15 +98,16 @@ impl Retention {
     ) -> Result<Option<Revision>, E> {
         let limit = if short_disk_reserve.is_some() { extent.newest } else { self.old };
         let by_count = over_count(extent, HISTORY_DEFAULT_REVISIONS).unwrap_or_default().min(limit);
-        // Revisions that the limit on their number discards anyway are not measured.
+        // Do not measure the size of revisions that the limit on the number of revisions discards anyway.
         let start = HistoryCursor::after(by_count.max(extent.compacted));
         let end = HistoryCursor::after(limit);
-        // Earlier measurements are dropped if they end outside this range. For example, those taken while a
-        // disk was short of space include recent history.
+        // Reuse the sizes measured by earlier checks only if that measuring stopped between `start` and `end`. For example, it
+        // went past `end`, into recent history, if a disk was short of space then.
         let sizes = self.sizes.take().filter(|sizes| (start..=end).contains(&sizes.measured));
         let sizes = self.sizes.insert(sizes.unwrap_or_else(|| Sizes::starting_at(start)));
         sizes.forget_up_to(start.revision());
-        // A long history is measured over several checks, and compacted as that goes on.
+        // Measure for one check interval at most. A long history takes several checks, and each compacts by what has been
+        // measured so far.
         let until = Instant::now() + Duration::from_millis(CHECK_INTERVAL_MS);
         while sizes.measured < end && Instant::now() < until {
             let (cursor, bytes) = measure(sizes.measured, limit).await?;
@@ -114,10 +118,11 @@ impl Retention {
     }
 }
 
-/// The bytes that compactions would free.
+/// The measured sizes of the history: how many bytes a compaction at various revisions would free.
 struct Sizes {
     measured: HistoryCursor,
-    /// Revisions, the oldest first, each with the bytes that a compaction there frees beyond the one before.
+    /// Revisions at which to compact, the oldest first. Each comes with the additional bytes that compacting there frees,
+    /// compared with compacting at the previous listed revision.
     chunks: VecDeque<(Revision, u64)>,
     /// The revision at which a compaction brings the measured history back within its limit in bytes.
     over: Revision,

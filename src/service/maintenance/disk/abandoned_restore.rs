@@ -13,8 +13,8 @@ use futures::future::BoxFuture;
 
 use crate::{Services, deadline, unreadable};
 
-/// Time without new data after which a restore is aborted, by default. A running caller sends a chunk within seconds, and
-/// this leaves time for steps that are sent by hand.
+/// The default time without new data after which a restore is aborted. A program that is still running sends a chunk within
+/// seconds. The timeout is much longer, so that a person can send the restore's requests by hand.
 pub const RESTORE_IDLE_TIMEOUT_S: u64 = 600;
 
 /// Pause between two checks of a restore's progress. Each check that finds no change adds this much to the restore's idle time.
@@ -30,7 +30,7 @@ pub fn abort_when_idle(services: Services, timeout: Duration) -> BoxFuture<'stat
             if !replica.has_leader() {
                 continue;
             }
-            // The storage reports its own failures.
+            // A read error is ignored here, because the storage layer reports its own failures.
             let Ok(Some(staged)) = replica.reader.staged_restore().await else { continue };
             if idle.check(staged) >= timeout
                 && replica.is_leader()
@@ -72,7 +72,7 @@ struct Idle {
 }
 
 impl Idle {
-    /// Counts one check, and returns the idle time.
+    /// Records one periodic check of the restore's progress, and returns how long the restore has been unchanged.
     fn check(&mut self, staged: StagedRestore) -> Duration {
         let is_unchanged = self.seen.replace(staged) == Some(staged);
         self.time = if is_unchanged { self.time + RESTORE_CHECK_INTERVAL } else { Duration::ZERO };

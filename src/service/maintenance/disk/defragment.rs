@@ -1,10 +1,10 @@
-//! Returns this node's unused disk space on request: compacted history, free pages of the state's file, the previous
-//! snapshot, and the log that the new one covers. Reads and writes go on meanwhile.
+//! Returns this node's unused disk space to the file system on request. It frees compacted history, free pages of the state's
+//! file, the previous snapshot, and the log entries that a new snapshot covers. Reads and writes go on meanwhile.
 //!
 //! # Invariants
-//! - It succeeds only after the smaller file has replaced the old one.
+//! - A defragmentation succeeds only after the smaller state file has replaced the old one.
 //! - A leader keeps the log entries that a member still lacks.
-//! - It takes as long as the data needs, and fails once a write to the disk hangs.
+//! - A defragmentation has no overall timeout, but fails once a write to the disk hangs.
 
 use std::io;
 use std::sync::Arc;
@@ -23,20 +23,22 @@ use crate::replica::Replica;
 use crate::routing::replicated_state::ReplicatedState;
 use crate::{millis, stopping, unreadable};
 
-/// The most attempts to delete the compacted history. A write that deletes large values can time out and still be applied.
+/// The most attempts to delete the compacted history. Retries are needed because a write that deletes large values can time out
+/// and still be applied.
 const PURGE_ATTEMPTS_MAX_COUNT: usize = 20;
 
 /// Pause before the defragmentation is tried again, while another task is copying the state's file.
 const BUSY_RETRY_MS: u64 = 1_000;
 
-/// Time for a snapshot of an empty state. Raft defers a snapshot that finds no disk space without saying so.
+/// The timeout for making a snapshot of an empty state; a larger state gets more time. A timeout is needed because Raft silently
+/// defers a snapshot for which the disk has no space.
 const SNAPSHOT_MIN_TIMEOUT_MS: u64 = 60_000;
 
 /// The snapshot's timeout grows by a millisecond for this many bytes of state. That is 1 MB a second, which
 /// is slower than any working disk.
 const SNAPSHOT_BYTES_PER_MS: u64 = 1_000;
 
-/// Time for Raft to purge the log. It defers that while it sends those entries to a follower.
+/// How long to wait for Raft to purge the log. Raft defers the purge of entries that it is still sending to a follower.
 const LOG_PURGE_WAIT_MS: u64 = 5_000;
 
 /// Why disk space was not returned, or not all of it.
@@ -48,7 +50,7 @@ pub enum DefragmentError {
     /// The compacted history could not be deleted, which needs a quorum.
     #[error("nothing was defragmented, because the compacted history could not be deleted first: {0}")]
     Purge(KvError),
-    /// No smaller file was made.
+    /// The state's file could not be replaced with a smaller one.
     #[error("state.redb was not defragmented: {0}")]
     Shrink(#[from] DefragError),
     /// The state's file is smaller, but the log and the snapshot are not.
@@ -98,7 +100,8 @@ impl Defragmenter {
 
     /// Waits until this node has deleted the compacted history. It needs no quorum if nothing is left to delete.
     async fn purge_here(&self) -> Result<(), KvError> {
-        // Another member may have acknowledged a compaction a moment ago.
+        // Catch up with the leader first, because another member may just have acknowledged a compaction that this node has not
+        // applied yet.
         if self.replica.has_leader() {
             self.state.catch_up().await.ok();
         }
@@ -119,8 +122,8 @@ impl Defragmenter {
         loop {
             let reader = self.replica.reader().clone();
             match runtime::blocking(move || reader.defragment()).await? {
-                // Another copy of the state is in progress. It may have begun before the purge, so this call
-                // still needs its own.
+                // Another task is already copying the state's file. Its copy may have begun before the history was purged, so
+                // wait, and then make a new copy.
                 Err(DefragError::Busy) => tokio::time::sleep(Duration::from_millis(BUSY_RETRY_MS)).await,
                 ended => return ended.map(drop),
             }
@@ -150,7 +153,7 @@ impl Defragmenter {
         raft.trigger().purge_log(up_to).await.map_err(|fatal| stopping(&fatal.to_string()))?;
         let is_purged = |metrics: &Metrics| metrics.purged.as_ref().is_some_and(|last| last.index() >= up_to);
         let wait = raft.wait(Some(Duration::from_millis(LOG_PURGE_WAIT_MS)));
-        // Entries that are being sent are still needed, so it is no failure if they stay.
+        // A timeout is no failure: Raft keeps the entries that it is still sending to a follower.
         wait.metrics(is_purged, "the log is purged").await.ok();
         Ok(())
     }

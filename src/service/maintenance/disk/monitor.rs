@@ -1,8 +1,8 @@
 //! Monitors this node's disk, and keeps the node from leading while the disk is unhealthy.
 //!
-//! With an unhealthy disk, a leader transfers the leadership if the healthy voters are a majority, and a
-//! follower reports to the leader. Such a node campaigns only after the cluster has had no leader for a
-//! while, because a cluster whose disks are all full must still accept deletes.
+//! A leader with an unhealthy disk transfers the leadership if the healthy voters are a majority. A follower with an unhealthy
+//! disk reports that to the leader. A node with an unhealthy disk campaigns only after the cluster has had no leader for a
+//! while. It must campaign eventually, because a cluster whose disks are all full still needs a leader to accept deletes.
 //!
 //! # Invariants
 //! - Each change of the disk's state is logged once.
@@ -33,8 +33,8 @@ pub fn watch(services: Services) -> BoxFuture<'static, ()> {
         let heartbeats = Heartbeats(services.replica.disk.syncs());
         let mut ticks = aspen_raft::ticks::every(Duration::from_millis(DISK_WATCH_INTERVAL_MS));
         loop {
-            // A change of the disk's fullness is handled at once, because the leader keeps sending entries
-            // until it gets the report.
+            // Check at once when the disk becomes full or has space again, without waiting for the next tick. The leader keeps
+            // sending entries to a full disk until it gets this node's report.
             tokio::select! {
                 biased;
                 () = services.replica.disk.space().refusal_changed() => {}
@@ -48,8 +48,9 @@ pub fn watch(services: Services) -> BoxFuture<'static, ()> {
     })
 }
 
-/// The periodic signals by which `SyncMonitor` distinguishes a hanging disk from a paused process. Dropping this makes it count all
-/// further time, so that a disk that hangs while the node stops is still noticed.
+/// A guard that tells `SyncMonitor`, when dropped, that this task's heartbeats have ended. `SyncMonitor` uses the heartbeats to
+/// distinguish a hanging disk from a paused process. After the drop it counts all time as running time, so that it still notices
+/// a disk that hangs while the node stops.
 struct Heartbeats<'a>(&'a SyncMonitor);
 
 impl Drop for Heartbeats<'_> {
@@ -177,7 +178,7 @@ impl Watch {
                 tracing::debug!("the disk report did not reach the leader: {error}");
             }
         });
-        // A report that is still on its way is out of date.
+        // Cancel the previous report if it is still being sent, because it is now out of date.
         if let Some(older) = self.report.replace(report) {
             older.abort();
         }
@@ -193,7 +194,8 @@ fn publish(status: &DiskStatus, state_bytes: u64) {
     metrics::gauge!("aspen_disk_is_stalled").set(flag(status.state == DiskState::Stalled));
     metrics::gauge!("aspen_storage_fsync_under_way_seconds").set(status.sync_ms as f64 / 1_000.0);
     if let Some((free, reserve)) = status.free_bytes.zip(status.reserve_bytes) {
-        // A full disk keeps refusing writes until clearly more than the reserve is free.
+        // While the disk refuses writes, report no usable space even if more than the reserve is free. A full disk accepts
+        // writes again only once its free space is clearly above the reserve.
         let usable = if refusing { 0 } else { free.saturating_sub(reserve) };
         metrics::gauge!("etcd_server_quota_backend_bytes").set(state_bytes.saturating_add(usable) as f64);
     }

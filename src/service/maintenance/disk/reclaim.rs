@@ -20,8 +20,8 @@ use futures::future::BoxFuture;
 
 use crate::replica::Replica;
 
-/// Time for a snapshot that is made so that the log on a full disk can be purged. A snapshot that takes
-/// longer serves the next attempt.
+/// How long to wait for the snapshot that allows the log on a full disk to be purged. If the snapshot takes longer, the next
+/// attempt to free space uses it.
 const RECLAIM_SNAPSHOT_WAIT_MS: u64 = 10_000;
 
 /// Pause after an attempt to free space, as a multiple of the time that the attempt took. An attempt reads
@@ -39,7 +39,7 @@ pub fn free_space_when_full(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
                 tried = None;
                 continue;
             }
-            // A compaction frees its space only once the history is purged.
+            // A compaction frees space only once its history is purged, so the end of the purge calls for another attempt.
             let compacted =
                 (replica.reader.compacted_revision(), replica.reader.is_purged().await.unwrap_or(false));
             // An aborted restore frees the space of the keys that it had uploaded.
@@ -65,7 +65,7 @@ async fn free_space(replica: &Replica) {
         Ok(Err(error)) => tracing::warn!("state.redb could not be defragmented to free disk space: {error}"),
         Err(error) => tracing::error!("the defragmentation of state.redb was aborted: {error}"),
     }
-    // A new snapshot would replace the snapshot that a member is receiving.
+    // Make no new snapshot while a member needs the current one to catch up, because the new snapshot would replace it.
     if replica.reader.snapshot_bytes().is_some()
         && observe::with_metrics(&replica.raft, catching_up::awaits_snapshot)
     {
@@ -77,7 +77,7 @@ async fn free_space(replica: &Replica) {
         return;
     }
     let made = snapshot_up_to(&replica.raft, replica.reader.applied_index());
-    // If Raft has ended, its actor says why.
+    // An error is ignored here: if Raft has stopped, its actor reports why.
     if let Ok(Ok(_)) = tokio::time::timeout(Duration::from_millis(RECLAIM_SNAPSHOT_WAIT_MS), made).await {
         purge_log(replica).await;
     }

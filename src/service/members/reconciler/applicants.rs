@@ -17,28 +17,28 @@ use super::count_step;
 use crate::leader::reconfiguration::applications::Pending;
 use crate::{Services, unreadable};
 
-/// How long the leader's findings show a waiting machine after its last request for a node ID. A machine that still waits asks
-/// several times in this period.
+/// How long the leader's findings for `aspen doctor` show a waiting machine after its last request for a node ID. A machine that
+/// still waits asks several times in this period.
 const REPORTED_FOR: Duration = Duration::from_secs(15);
 
-/// Lifetime of the join ticket that the leader issues for a secret which the joining machine has generated. It outlasts a change
-/// of the leader.
+/// Lifetime of the join ticket that the leader issues to an admitted machine, for a secret which that machine has generated. It
+/// is long enough to outlast a change of leader.
 const TICKET_TTL_MS: u64 = 60_000;
 
 /// What a leader remembers about the machines that have asked for new node IDs.
 #[derive(Default)]
 pub(super) struct Applicants {
     waiting: BTreeMap<PublicKey, (Finding, Instant)>,
-    /// The node IDs in the configured member lists that were never assigned. The state knows only the highest ID, and machines
-    /// join in any order.
+    /// The node IDs in the configured member lists that were never assigned. They are remembered here because machines join in
+    /// any order, and the replicated state records only the highest assigned ID.
     unused: BTreeSet<NodeId>,
     /// The nodes that this leader has admitted because the configured member lists named them. See [`View::admitted_by_list`].
     pub by_list: BTreeSet<NodeId>,
 }
 
 impl Applicants {
-    /// Answers the requests for node IDs that can be decided now. The others are queued for the next round, and the result is the
-    /// step that the first of them needs, such as the removal of its old ID.
+    /// Answers the requests for node IDs that can be decided now, and queues the others for the next round. Returns the step
+    /// that the first queued request is waiting for, such as the removal of the machine's old ID.
     pub async fn decide(
         &mut self,
         services: &Services,
@@ -164,7 +164,8 @@ async fn has_diverged(services: &Services, call: &ApplyCall) -> Result<bool, KvE
     Ok(guard.history().relation(&position).await.map_err(unreadable)? != Relation::Contains)
 }
 
-/// Whether this leader has committed all entries of a diverged applicant. A purged entry has no hash, and so proves nothing.
+/// Whether this leader has committed every entry of an applicant that is considered diverged, which is checked by comparing log
+/// hashes. The result is false if this leader has purged the entry to compare, because it then has no hash for it.
 async fn has_same_history(services: &Services, call: &ApplyCall) -> Result<bool, KvError> {
     let applied = services.replica.reader.applied_index();
     let Some(end) = call.whole_history().filter(|end| Some(end.log_id.index) <= applied) else {
