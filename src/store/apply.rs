@@ -50,23 +50,26 @@ pub use members::FORMER_MEMBERS_MAX_COUNT;
 pub(crate) use restore::with_chunk;
 pub(crate) use sessions::Seen;
 
-/// How far a restore raises the revision above the newer one of the store and the backup. The cluster of the
-/// backup went on after the backup was made, and the store goes on until the restore is committed, and no
-/// revision that a client has seen may be used again. A billion revisions are days of writes at any rate, and
-/// a millionth of the integers that every JSON parser reads exactly.
+/// The gap between the revision of restored keys and the higher of the store's and the backup's revisions.
+///
+/// No revision that a client has seen may be used again. A gap is needed because the backup's cluster kept writing after the
+/// backup was made, and this store keeps writing until the restore is committed. A billion revisions last for days at any write
+/// rate, yet use only a millionth of the integers that every JSON parser reads exactly.
 pub(crate) const RESTORE_REVISION_GAP: u64 = 1_000_000_000;
 
-/// Changes that one purge request deletes from the history. The leader sends as many requests as are needed.
+/// The most changes that one purge request deletes from the compacted history. The leader sends as many requests as are needed.
 pub const COMPACT_STEP_MAX_RECORDS: usize = 1_000;
 
-/// Bytes of changes after which a purge request ends, from cluster version 2 on. Other writes wait while they are read.
+/// From cluster version 2 on, a purge request also ends once it has read this many bytes of changes, because other writes wait
+/// meanwhile.
 const COMPACT_STEP_MAX_BYTES: usize = 16 * 1024 * 1024;
 
 /// Applies requests to the tables, one after the other.
 pub(crate) struct Applier<'t> {
     pub(crate) tables: &'t mut TableWriter,
     pub(crate) head: Head,
-    /// The changes of leases, for the lease clock.
+    /// The lease changes applied so far, such as grants and revocations. They are passed on to the lease clock, which tracks
+    /// when leases expire.
     leases: Vec<LeaseChange>,
     /// The cluster's members, which are loaded on first use.
     members: Option<members::Members>,
@@ -112,10 +115,12 @@ impl<'t> Applier<'t> {
         self.members = None;
     }
 
-    /// Applies a request from the log. Its trailer gives the leader's time, and says whether values are compressed.
+    /// Applies a request from the log. The request's trailer (fields appended to it in the log entry) gives the leader's time,
+    /// and says whether its values are compressed.
     pub(crate) fn apply_logged(&mut self, logged: &LoggedRequest) -> Result<Answer, StateError> {
         let Trailer { proposed_at_ms, original_bytes, salt: _ } = logged.trailer;
-        // The leader's time is recorded even if this request is refused, and also dates later requests.
+        // The leader's time is recorded even if this request is refused, because later requests without a timestamp take their
+        // time from it.
         if proposed_at_ms != 0 {
             times::advance(self.tables, self.head.revisions, proposed_at_ms)?;
         }
@@ -125,8 +130,8 @@ impl<'t> Applier<'t> {
         applied
     }
 
-    /// Applies a request. The inner result is the client's, the same on every replica; the outer one
-    /// says that the store is broken.
+    /// Applies a request. The inner result, `Answer`, is the reply or refusal for the client, and is the same on every replica.
+    /// An outer error means that the store is broken.
     pub(crate) fn apply(&mut self, request: &Request) -> Result<Answer, StateError> {
         let auth = self.head.auth;
         let checks_permissions = auth.is_enabled || request.is_of_client;
@@ -166,7 +171,8 @@ impl<'t> Applier<'t> {
                 let max_bytes = if request.follows_version_2 { COMPACT_STEP_MAX_BYTES } else { usize::MAX };
                 self.purge(max_bytes).map(reply::Outcome::HistoryPurge).map_err(Failure::from)
             }
-            // Replacing tables cannot be undone, so a restore step must fail before it begins if the caller may not wait for the disk.
+            // A restore step may replace tables, which cannot be undone if it fails halfway. So if the caller must not block on
+            // the disk, fail before the step begins.
             Op::Restore(_) if !self.tables.has_disk() => return Err(StateError::NotInMemory),
             Op::Restore(step) => return self.restore(step, request),
             Op::LeaseGrant(grant) => self.grant_lease(grant).map(reply::Outcome::LeaseGrant),

@@ -61,13 +61,14 @@ impl Default for StorageOptions {
 }
 
 impl StorageOptions {
-    /// The size of the changes in memory at which a checkpoint begins early. It is a third of their limit, which leaves two thirds for the
-    /// entries that are applied during the checkpoint.
+    /// Once the changes since the last checkpoint take this much memory, the next checkpoint begins early. It is a third of
+    /// `unsaved_max_bytes`, which leaves two thirds for the entries that are applied while the checkpoint runs.
     fn unsaved_wanted_bytes(&self) -> usize {
         self.unsaved_max_bytes / 3
     }
 
-    /// The memory for all changes: those since the last checkpoint, those of one large write, and older ones that views keep alive.
+    /// The total memory for changes to the state. It covers the changes since the last checkpoint, those of one large write, and
+    /// older ones that open read views still refer to.
     fn changes_max_bytes(&self) -> usize {
         self.unsaved_max_bytes.saturating_add(self.spill_threshold_bytes.saturating_mul(3))
     }

@@ -1,12 +1,12 @@
-//! Divides a node's memory among its storage and the accounts for its clients.
+//! Divides a node's memory limit between its storage and the budgets for serving clients.
 //!
-//! The process and its storage have a fixed part. The accounts for input, operations and output each get a share of the
-//! remainder, up to a maximum, and all that is left is for what clients keep open.
+//! The process and its storage get a fixed part. The budgets for request bodies, decoded operations and replies each get a share
+//! of the remainder, up to a maximum. All that is left is for the connections, calls and watches that clients keep open.
 //!
 //! # Invariants
 //! - The parts add up to the limit, for every limit from [`MEMORY_MIN_BYTES`] on.
-//! - No size changes what a committed request does, so members may have different ones.
-//! - A request or reply that is larger than its account is served alone, from [`MemorySizes::headroom_bytes`].
+//! - No size changes what a committed request does, so members may have different sizes.
+//! - A request or reply that is larger than its budget is served alone, from [`MemorySizes::headroom_bytes`].
 
 #![expect(clippy::cast_possible_truncation, reason = "a node runs only on 64-bit machines")]
 
@@ -14,7 +14,7 @@ pub mod fair_queue;
 
 use aspen_model::limits;
 
-/// The memory limit at and above which the queues of the storage have their full size, and its cache has 128 MiB.
+/// The memory limit from which the storage's queues have their full size. At this limit, the state's cache has 128 MiB.
 pub const AMPLE_BYTES: u64 = 1024 * 1024 * 1024;
 
 /// The least memory for a node under load. A lower limit gets the same sizes as this one.
@@ -26,13 +26,15 @@ const VAST_BYTES: u64 = 4 * AMPLE_BYTES;
 /// The largest memory limit that is divided among the components. A higher limit gets the same sizes as this one.
 const MEMORY_MAX_BYTES: u64 = 32 * AMPLE_BYTES;
 
-/// Memory below which a node checks one password at a time, and its allocator saves memory instead of time.
+/// Below this memory limit, a node gives up speed to save memory. It checks one password at a time, and tunes its allocator for
+/// low memory use.
 const SCARCE_BYTES: u64 = 256 * 1024 * 1024;
 
 /// What the process takes by itself: its heap, its stacks, its connections to peers and the code that it runs.
 const PROCESS_BYTES: usize = 28 * 1024 * 1024;
 
-/// The memory limit at which `scaled` would give the storage's caches and queues a size of zero. It only sets the slope.
+/// `scaled` shrinks the storage's caches and queues along a straight line that would reach zero at this memory limit. No node
+/// gets that far, because lower limits than `MEMORY_MIN_BYTES` are raised to it.
 const NO_STORAGE_BYTES: u64 = 48 * 1024 * 1024;
 
 const STATE_CACHE_BYTES: usize = 128 * 1024 * 1024;
@@ -42,7 +44,8 @@ pub(crate) const LOG_QUEUE_MAX_BYTES: usize = 48 * 1024 * 1024;
 const OPERATIONS_MAX_BYTES: usize = 96 * 1024 * 1024;
 const OUTPUT_MAX_BYTES: usize = 512 * 1024 * 1024;
 
-/// The batches of entries that a node holds beside its log: two on their way to or from peers, one to apply, and one of proposals.
+/// The number of batches of log entries that a node may hold in memory outside its log: two that are sent to or received from
+/// peers, one that is being applied, and one of new proposals.
 const LOG_BATCHES_COUNT: usize = 4;
 
 /// What each member keeps in memory for one lease.
@@ -52,7 +55,8 @@ const LEASE_BYTES: usize = 128;
 const STREAM_WINDOW_MIN_BYTES: usize = 32 * 1024;
 const STREAM_WINDOW_MAX_BYTES: usize = 128 * 1024;
 
-/// With this window, a put of a megabyte takes fewer than three round trips.
+/// The HTTP/2 stream window of a node whose memory limit is at least `VAST_BYTES`. With it, a put of a megabyte takes fewer than
+/// three round trips.
 const VAST_STREAM_WINDOW_BYTES: usize = 496 * 1024;
 
 const _: () = assert!(limits::APPEND_BATCH_MAX_BYTES < LOG_TAIL_MAX_BYTES);
@@ -64,14 +68,15 @@ pub struct MemorySizes {
     pub cache_bytes: usize,
     /// Memory for the changes since the last checkpoint. At this size, applying entries waits for a checkpoint.
     pub unsaved_bytes: usize,
-    /// The memory for one write's changes, beyond which further ones go to a temporary file. A large write takes up to three times as much:
-    /// for its first changes, for its latest ones, and for the cache of that file.
+    /// Once the changes of a single write take this much memory, its further changes go to a temporary file. Such a write takes
+    /// up to three times this size: once each for its first changes, for its latest changes, and for the cache of that file.
     pub spill_threshold_bytes: usize,
-    /// The newest log entries, for which replication and apply need no disk read.
+    /// Memory for caching the newest log entries, so that replicating and applying them needs no disk read.
     pub log_tail_bytes: usize,
-    /// Entries that wait for the disk. Further appends wait: a stalled disk must slow Raft down, not fill the memory.
+    /// Memory for log entries that wait to be written to disk. When it is full, further appends wait, so that a stalled disk
+    /// slows Raft down instead of filling the memory.
     pub log_queue_bytes: usize,
-    /// The entries of one read of the log or of one append, unless it is a single entry.
+    /// The most bytes of entries in one read of the log or in one append. A single entry may be larger.
     pub log_batch_bytes: usize,
     /// The number of leases in the cluster beyond which this node proposes no further lease grant.
     pub leases_count: usize,
@@ -106,8 +111,9 @@ impl MemorySizes {
             MEMORY_MAX_BYTES.. => MEMORY_MAX_BYTES,
             _ => limit_bytes,
         } as usize;
-        // From 2 GiB on, the cache takes a sixteenth of the limit, so that a large list fits. It stops at 256 MiB, because
-        // writes alone fill a cache of any size, and the allocator can keep eight times that size after defragmentations.
+        // From a limit of 2 GiB on, the state's cache gets a sixteenth of the limit, so that the keys of a large range read fit
+        // into it. It is capped at 256 MiB for two reasons. Writes alone fill a cache of any size, and after defragmentations
+        // the allocator can retain eight times the cache's size.
         let extra_cache_bytes = (at_most(limit, VAST_BYTES as usize) / 16).saturating_sub(STATE_CACHE_BYTES);
         let cache_bytes = scaled(STATE_CACHE_BYTES, limit) + extra_cache_bytes;
         let unsaved_bytes = scaled(UNSAVED_MAX_BYTES, limit);
@@ -115,10 +121,12 @@ impl MemorySizes {
         let log_queue_bytes = scaled(LOG_QUEUE_MAX_BYTES, limit);
         let log_batch_bytes = scaled(limits::APPEND_BATCH_MAX_BYTES, limit);
         let leases_count = scaled(limits::LEASES_MAX_COUNT as usize, limit);
-        // With 16 GiB, the deletion of a million keys needs no file, and so delays other writes less.
+        // The threshold at which a write's changes move to a temporary file rises with very high limits. With 16 GiB, deleting a
+        // million keys stays in memory, and so delays other writes less.
         let spill_threshold_bytes = unsaved_bytes / 6 + limit.saturating_sub(VAST_BYTES as usize) / 16;
         let headroom_bytes = limit / 16;
-        // From 256 MiB on, there are 10 MiB more for events, so that a few slow watchers of the largest values leave room for others.
+        // The budget for watch events gets an extra share, which reaches 10 MiB at a limit of 256 MiB. So a few slow watchers of
+        // maximum-size values do not use up the budget of all others.
         let watch_events_bytes =
             limit / 32 + (at_most(limit, SCARCE_BYTES as usize) - MEMORY_MIN_BYTES as usize) / 16;
 
@@ -161,7 +169,7 @@ impl Default for MemorySizes {
     }
 }
 
-/// Shrinks a size linearly, from its largest at [`AMPLE_BYTES`].
+/// Scales a size to a memory limit. The result is `largest` at [`AMPLE_BYTES`] and above, and falls linearly for lower limits.
 const fn scaled(largest: usize, limit_bytes: usize) -> usize {
     let limit_bytes = at_most(limit_bytes, AMPLE_BYTES as usize) as u64;
     (largest as u64 * (limit_bytes - NO_STORAGE_BYTES) / (AMPLE_BYTES - NO_STORAGE_BYTES)) as usize

@@ -46,18 +46,18 @@ pub const PEERS_MAX_COUNT: usize = 1_024;
 /// The number of recent starts whose random boot IDs are stored. Each handshake with a peer carries them all.
 const BOOTS_MAX_COUNT: usize = 256;
 
-/// The format of a data directory that this build creates or migrates.
+/// The format number of a data directory that this build creates or migrates.
 ///
-/// Both releases 0.1.0 and 0.1.1 wrote 1. A directory of the first is migrated ([`crate::apply::legacy`]). One of the second
-/// keeps its number, so that a downgrade stays possible until the cluster's version rises.
+/// Releases 0.1.0 and 0.1.1 both wrote the number 1. A directory of 0.1.0 is migrated ([`crate::apply::legacy`]). A directory of
+/// 0.1.1 keeps the number 1, so that a downgrade stays possible until the cluster's version rises.
 const FORMAT: u32 = 2;
 
 /// Maps each of the keys below to a value with a checksum. Must stay stable.
 const METADATA: TableDefinition<&str, &[u8]> = TableDefinition::new("metadata");
-/// The id of a directory whose node has not joined its cluster yet. No node has it.
+/// The placeholder node ID of a directory whose node has not joined its cluster yet. No real node has this ID.
 const UNNAMED: NodeId = NodeId(0);
 
-/// A `u32`, see [`FORMAT`]. Must stay stable.
+/// The key of the directory's format number, a `u32`; see [`FORMAT`]. Must stay stable.
 const FORMAT_KEY: &str = "format";
 /// The key of the directory's `NodeId`. Must stay stable.
 const NODE_ID: &str = "node_id";
@@ -65,33 +65,36 @@ const NODE_ID: &str = "node_id";
 const PUBLIC_KEY: &str = "public_key";
 /// The key of the random `u64` that distinguishes this directory from others with the same node ID. Must stay stable.
 const INCARNATION: &str = "incarnation";
-/// A `ClusterId`, once adopted. Must stay stable.
+/// The key of the `ClusterId`, which is stored once the node belongs to a cluster. Must stay stable.
 const CLUSTER_ID: &str = "cluster_id";
 /// The key of the known peers, a list of `(NodeId, NodeInfo)`. Must stay stable.
 const PEERS: &str = "peers";
-/// The `PublicKey` of each past or present member, the least recent first. Must stay stable.
+/// The key of a list with the `PublicKey` of each past or present member, the least recent first. Must stay stable.
 const ONCE_MEMBERS: &str = "once_members";
-/// A `Founding`, once the node has agreed to a bootstrap. Must stay stable.
+/// The key of the cluster bootstrap (a `Founding`) that this node has agreed to, if any. Must stay stable.
 const FOUNDING: &str = "founding";
-/// `true`, if a cluster has assigned the node ID. Must stay stable.
+/// The key of a flag that is `true` if a cluster has assigned this node's ID. Must stay stable.
 const ID_WAS_ASSIGNED: &str = "came_in";
-/// A [`Roster`], if the node has had `initial_cluster`. Must stay stable.
+/// The key of the [`Roster`], which records the members that the setting `initial_cluster` names. It is stored only if the node
+/// has had that setting. Must stay stable.
 const ROSTER: &str = "roster";
 
-/// A `u64`: how often a node was started on the directory. Must stay stable.
+/// The key of a `u64` that counts how often a node was started on the directory. Must stay stable.
 const STARTS: &str = "starts";
 /// The key of the last starts' random boot IDs, a list of `u64` with the newest first. Must stay stable.
 const BOOTS: &str = "boots";
-/// A list of `(PublicKey, Process)`: the last process of each other node, with its durable position. Must stay stable.
+/// The key of a list of `(PublicKey, Process)`. For each other node, it records the last known run of that node, and how far its
+/// log and vote were on disk. Must stay stable.
 const PROCESSES: &str = "processes";
 /// A list of [`Voucher`], the memberships that other members have signed. Releases before 0.1.3 ignore it. Must stay stable.
 const VOUCHERS: &str = "vouchers";
 /// The [`Proofs`] that data directories were rolled back. Releases before 0.1.4 ignore it. Must stay stable.
 const PROOFS: &str = "proofs";
-/// The number of a start, and its `WindowTimer`, which times the downgrade window. Releases before 0.1.3 ignore it. Must stay stable.
+/// The key of the `WindowTimer`, which times the period after an upgrade in which a downgrade is still possible. The node's
+/// count of starts is stored with the timer. Releases before 0.1.3 ignore this key. Must stay stable.
 const WINDOW: &str = "window";
 
-/// A [`Recovery`], while one is in progress. Must stay stable.
+/// The key of the [`Recovery`] from a lost quorum, which is stored only while that recovery is in progress. Must stay stable.
 const RECOVERY: &str = "recovery";
 
 /// A recovery in progress, which makes a new cluster of this node after the old cluster has lost its quorum.
@@ -231,7 +234,8 @@ impl Metadata {
     /// The write failed.
     pub fn name_initial_member(self, node_id: NodeId, roster: &Roster) -> Result<(), MetadataError> {
         assert!(!self.is_named(), "an ID is assigned to a directory that has none");
-        // Stored peers keep the node from starting a cluster of one, even if `initial_cluster` is later removed from its settings.
+        // The other initial members are stored as peers. A node with stored peers does not start a cluster of one, even if
+        // `initial_cluster` is later removed from its settings.
         let peers: Vec<_> = roster.initial.iter().filter(|(other, _)| **other != node_id).collect();
         self.change(|table| {
             put(table, NODE_ID, &node_id)?;
@@ -347,8 +351,8 @@ impl Metadata {
         self.0.public_key
     }
 
-    /// A random number that was generated with the directory. If a node ID appears with another number, that node has lost its
-    /// disk.
+    /// A random number that was generated when the directory was created. If the same node ID later appears with another number,
+    /// that node has lost its disk.
     pub fn incarnation(&self) -> u64 {
         self.0.incarnation
     }
@@ -380,7 +384,8 @@ impl Metadata {
         self.lock().recovery
     }
 
-    /// Stores the new cluster's ID, and forgets all peers. The node refuses to start until `end_recovery` has been called.
+    /// Begins a recovery from a lost quorum: stores the new cluster's ID, and forgets all peers. The node refuses to start until
+    /// `end_recovery` has been called.
     pub(super) fn begin_recovery(&self, recovery: Recovery) -> Result<(), MetadataError> {
         let _writing = self.lock_writing();
         let nobody: Vec<(NodeId, NodeInfo)> = Vec::new();
@@ -407,7 +412,7 @@ impl Metadata {
         Ok(())
     }
 
-    /// Lets the node start in its new cluster.
+    /// Ends a recovery from a lost quorum, so that the node can start in its new cluster.
     pub(super) fn end_recovery(&self) -> Result<(), MetadataError> {
         let _writing = self.lock_writing();
         self.change(|table| {
@@ -490,7 +495,8 @@ impl Metadata {
         self.lock().boots.clone()
     }
 
-    /// Counts a start. It is on disk when the call returns, before any other node can hear of it.
+    /// Increments the stored count of this node's starts. The count is on disk when the call returns, and so before any other
+    /// node can learn of this start.
     ///
     /// # Errors
     /// The write failed.
@@ -510,15 +516,15 @@ impl Metadata {
         Ok(())
     }
 
-    /// The last process of each other node, as saved last.
+    /// For each other node, its last known run and how far its log and vote were on disk, as stored by `save_processes`.
     pub fn processes(&self) -> Vec<(PublicKey, Process)> {
         self.lock().processes.clone()
     }
 
-    /// Replaces the stored list of each other node's last process.
+    /// Replaces the stored list that records, for each other node, its last known run and how far its log and vote were on disk.
     ///
     /// # Errors
-    /// There are too many, or the write failed.
+    /// The list has too many nodes, or the write failed.
     pub fn save_processes(&self, processes: &[(PublicKey, Process)]) -> Result<(), MetadataError> {
         let count = processes.len();
         if count > PEERS_MAX_COUNT {

@@ -9,10 +9,12 @@ pub use crate::testing::runtime::SimulatedRuntime as Runtime;
 use std::io;
 use std::pin::Pin;
 
-/// The longest encoded request that is decoded directly in an async task. One with tiny operations takes about two milliseconds.
+/// The longest encoded request that is decoded directly in an async task. Decoding a request of this length that consists of
+/// tiny operations takes about two milliseconds.
 pub const DECODE_IN_TASK_MAX_BYTES: usize = 64 * 1024;
 
-/// Makes a future in its box. `Box::pin` makes it on the stack, and then copies kilobytes that are not in use yet.
+/// Constructs a future directly in its heap allocation. `Box::pin` would construct it on the stack, and then copy all of it,
+/// including kilobytes that are not in use yet.
 pub fn boxed_in_place<F: Future>(make: impl FnOnce() -> F) -> Pin<Box<F>> {
     Box::into_pin(Box::write(Box::new_uninit(), make()))
 }

@@ -79,7 +79,7 @@ impl StateMachine {
         }
     }
 
-    /// Sets the disk space that limits snapshots and other background work.
+    /// Sets the account of free disk space, which limits snapshots and other background work.
     #[must_use]
     pub fn within(self, space: Arc<Space>) -> Self {
         self.state.keep_within(space.clone());
@@ -92,7 +92,8 @@ impl StateMachine {
         Self { supports, ..self }
     }
 
-    /// Refuses the state of a cluster whose requests this build may not know.
+    /// Fails if the stored cluster version is newer than this build supports, because the log may then hold requests that this
+    /// build does not know.
     ///
     /// # Errors
     /// [`StateError::ClusterVersion`], or another error if the state cannot be read.
@@ -112,7 +113,8 @@ impl StateMachine {
         }
     }
 
-    /// The last log index in the current snapshot, or in the checkpoint that replaces the snapshot.
+    /// The last log index that the current snapshot covers. If a checkpoint of the state serves in place of a snapshot file, it
+    /// is that checkpoint's last index.
     pub fn snapshot_index(&self) -> Option<u64> {
         let current = self.state.snapshots().current_or_checkpoint();
         current.and_then(|(meta, _)| meta.last_log_id).map(|last| last.index)
@@ -189,7 +191,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     /// Returns `None` if a snapshot would not fit onto the disk, because a failed snapshot would stop the
     /// node. The log is then not purged, and Raft asks again later.
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
-        // Raft forces a snapshot at startup if none covers the purged entries. That must work on a full disk.
+        // At startup, Raft forces a snapshot if none covers the purged entries. That must succeed even on a full disk, so the
+        // last checkpoint serves as the snapshot.
         let kind = match force {
             true => Ok(SnapshotKind::LastCheckpoint),
             false => snapshot_builder::form_for_purge(&self.state, &self.space).await,

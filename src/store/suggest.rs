@@ -1,4 +1,4 @@
-//! Commands that messages suggest, written so that they work when they are pasted into a shell.
+//! Formats the commands that error and log messages suggest, so that they work when they are pasted into a shell.
 
 use std::ffi::OsStr;
 use std::path::{self, Path};
@@ -9,24 +9,25 @@ pub fn offline_command(subcommand: &str, dir: &Path) -> String {
     format!("aspen-node {subcommand} --data-dir {}", quoted_absolute(dir))
 }
 
-/// A path as one word of a POSIX shell, valid in any working directory. The empty path is the current directory.
+/// Makes a path absolute, and quotes it as one word for a POSIX shell. The empty path means the current directory.
 pub fn quoted_absolute(path: &Path) -> String {
     let absolute = path::absolute(if path.as_os_str().is_empty() { Path::new(".") } else { path });
     quoted(absolute.as_deref().unwrap_or(path))
 }
 
-/// Stands for text that no quoting carries into every shell, such as a key with control characters.
+/// Printed in place of text that cannot be quoted for every shell, such as a key with control characters.
 pub const PLACEHOLDER: &str = "UNPRINTABLE_TEXT";
 
-/// A path or other text as one word of sh, bash, zsh and fish, or else the [`PLACEHOLDER`].
+/// Quotes a path or other text as one word for sh, bash, zsh and fish. Returns the [`PLACEHOLDER`] if the text is not UTF-8 or
+/// has control characters.
 pub fn quoted(word: impl AsRef<OsStr>) -> String {
     let text = word.as_ref().to_str().filter(|text| !text.contains(char::is_control)).unwrap_or(PLACEHOLDER);
     let is_plain = |character: char| character.is_ascii_alphanumeric() || "/._-+:,@".contains(character);
     if !text.is_empty() && text.chars().all(is_plain) {
         return text.to_owned();
     }
-    // These characters are escaped outside the quotes. fish reads a backslash as an escape even inside, and
-    // messages enclose commands in backquotes.
+    // For a single quote, a backslash or a backquote, close the quotes, escape the character, and reopen them. fish reads a
+    // backslash as an escape even inside quotes, and Aspen's messages use backquotes to enclose commands.
     let escaped = |it: char| if r"'\`".contains(it) { format!(r"'\{it}'") } else { it.to_string() };
     format!("'{}'", text.chars().map(escaped).collect::<String>())
 }

@@ -14,8 +14,8 @@ openraft::declare_raft_types!(
         AsyncRuntime = crate::runtime::Runtime,
 );
 
-/// An encoded request. It is encoded once, where the client's request arrives, and shared from there
-/// to the log, the wire and the state machine, which decodes it.
+/// An encoded request. The node that receives the client's request encodes it once. The log, the network and the state machine
+/// then share the same bytes, and the state machine decodes them.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Display, derive_more::Debug)]
 #[display("{} B", _0.len())]
 #[debug("{} B", _0.len())]

@@ -1,14 +1,16 @@
-//! The log on disk: entries, votes, committed and purged ids, as records in segment files (`wal/format.rs`).
+//! The Raft log on disk. It stores entries, votes, and the committed and purged IDs as records in segment files (`wal/format.rs`).
 //!
-//! A call changes the view (`wal/view.rs`) at once, except for a vote, and queues the write. One thread owns the files and puts
-//! the queued changes on disk in batches, each with one write and one sync. Votes, appends, truncations and purges share the
-//! queue, because reordering them loses data. The log must never report a write before it is on disk. It must
-//! never write again after a write failed, because the disk's content is then unknown.
+//! A call updates the log's in-memory view (`wal/view.rs`) at once, and queues the write. Only a vote enters the view later,
+//! once it is on disk. One thread owns the files, and writes the queued changes in batches, each with one write and one sync.
+//! Votes, appends, truncations and purges share one queue, because reordering them loses data.
+//!
+//! The log must never report a write before it is on disk. It must never write again after a write failed, because the disk's
+//! content is then unknown.
 //!
 //! # Invariants
 //! - An append returns at once unless [`MemorySizes::log_queue_bytes`] are queued.
 //! - A write holds at most `BATCH_MAX_BYTES`, unless one change is larger.
-//! - The committed id on disk never exceeds the entries on disk.
+//! - The committed ID on disk never refers to an entry that is not on disk.
 //! - The log is purged no further than the state on disk. The file of a purged segment is used again or removed.
 
 mod error;
@@ -70,9 +72,8 @@ use crate::types::{Entry, LogId, TypeConfig, Vote};
 /// The log's directory in a data directory. Must stay stable.
 pub const LOG_DIR: &str = "raft-log";
 
-/// Bytes of entries in one write. Writing this much takes about as long as a sync, so larger writes would
-/// gain little. The limit is small in tests, so that appends are split and the power fails between their
-/// parts.
+/// The most bytes of entries in one write. Writing this much takes about as long as a sync, so larger writes would gain little.
+/// The limit is small in tests, so that an append is split into several writes, and a simulated power cut can fall between them.
 const BATCH_MAX_BYTES: usize = if cfg!(test) { 16 * 1024 } else { 2 * 1024 * 1024 };
 
 const _: () = assert!(BATCH_MAX_BYTES < MemorySizes::within(0).log_queue_bytes);
@@ -100,8 +101,8 @@ struct State {
     view: LogView,
     /// The segments and the location of each entry in them, as of the last synced write.
     catalog: LogCatalog,
-    /// None once the log is dropped. Changes are sent under this lock, so that they are queued in the order in which they
-    /// changed the view.
+    /// The queue to the writer thread, or `None` once the log is dropped. Changes are sent while the lock on this struct is
+    /// held, so that they are queued in the order in which they changed the in-memory view.
     queue: Option<queue::Sender>,
     queued_bytes: usize,
     memory: MemorySizes,
@@ -249,7 +250,8 @@ impl State {
     /// Queues a change for the writer. The caller has already applied the change to the view, unless it is a vote.
     fn send(&mut self, change: LogChange) {
         let position = match &change {
-            // The log in memory may already have later entries of the same append, which are not part of this write.
+            // A long append is split into several writes, and the view may already hold all of its entries. So use the position
+            // of this write's last entry instead of the view's end.
             LogChange::Append { entries, .. } => {
                 entries.last().map_or(self.view.position(), |last| self.view.position_at(last.log_id.index))
             }
@@ -347,7 +349,8 @@ impl RaftLogStorage<TypeConfig> for DiskLog {
             if !state.view.truncate_after(last)? {
                 return Ok(());
             }
-            // The flushed index is lowered before the disk changes. Otherwise a checkpoint could pass the log.
+            // Lower the flushed index before the entries are removed from the disk. Otherwise a checkpoint could include entries
+            // that the log on disk no longer has.
             self.shared.watermarks.set_flushed(state.view.flushed());
             let (ack, written) = oneshot::channel();
             let next = state.view.indexes().end;
@@ -360,7 +363,7 @@ impl RaftLogStorage<TypeConfig> for DiskLog {
     /// Queues the purge and returns before it is on disk, because Raft is blocked until this call returns.
     async fn purge(&mut self, to: LogId) -> Result<(), io::Error> {
         let Some(to) = self.purgeable(to).await? else { return Ok(()) };
-        // The simulation injects a purge past the checkpoint, which its own checks must find.
+        // This assertion is off in the simulation, which injects a purge past the checkpoint to test that its own checks find the bug.
         #[cfg(not(madsim))]
         assert!(
             Some(to.index) <= self.shared.watermarks.checkpointed(),

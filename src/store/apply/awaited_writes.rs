@@ -29,7 +29,8 @@ impl AwaitedWrites {
         AwaitedWrite { all: self, nonce, written }
     }
 
-    /// Takes the responder for the request with this nonce at log index `index`, if a task waits for it.
+    /// Unregisters the write with this nonce, which is at log index `index`, and returns the responder that delivers its reply.
+    /// Returns `None` if no task waits for that write.
     pub(crate) fn responder(&self, nonce: u64, index: u64) -> Option<Responder> {
         if nonce == 0 {
             return None;
@@ -56,8 +57,9 @@ impl AwaitedWrite<'_> {
         self.nonce
     }
 
-    /// The log index and the reply, once this node has applied the write. None if it was refused: what a refusal means
-    /// depends on earlier attempts, which only the caller knows. It never returns if a snapshot brings the write.
+    /// Waits until this node has applied the write, and returns its log index and reply. Returns `None` if the write was
+    /// refused, because the meaning of a refusal depends on earlier attempts, which only the caller knows. It never returns if
+    /// the write reaches this node inside a snapshot.
     pub async fn applied(mut self) -> Option<Written> {
         (&mut self.written).await.ok()
     }

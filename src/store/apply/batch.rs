@@ -29,10 +29,11 @@ use crate::types::{Applied, Entry, LogId, StoredMembership, TypeConfig};
 /// The most entries that are applied together.
 pub(crate) const APPLY_BATCH_MAX_ENTRIES: usize = 4_096;
 
-/// Bytes of requests that are applied together, before compression.
+/// The most bytes of requests that are applied together, counted before compression.
 pub(crate) const APPLY_BATCH_MAX_BYTES: usize = 8 * 1024 * 1024;
 
-/// Operations of transactions at which a batch is full. A decoded operation can take a hundred times its encoded length.
+/// A batch is full once its transactions have this many operations. The limit in bytes is not enough, because a decoded
+/// operation can take a hundred times its encoded length.
 const APPLY_BATCH_MAX_OPERATIONS: usize = 16_384;
 
 /// The most operations of transactions that are applied in an async task, without a blocking thread. They take a few milliseconds.
@@ -58,7 +59,7 @@ impl BatchEntry {
         Self { log_id, payload, fingerprint, is_awaited: true }
     }
 
-    /// Whether the entry may change the admissions, users or roles.
+    /// Whether the entry may change who has access to the cluster: the admission records of nodes, the users or the roles.
     pub(crate) fn may_change_access(&self) -> bool {
         match &self.payload {
             BatchPayload::Blank => false,
@@ -143,12 +144,12 @@ impl Batch {
             batch.bytes += bytes;
             batch.original_bytes += bytes.max(decoded.0.original_bytes());
             batch.push(decoded, responder);
-            // A raise of the cluster's version ends the batch. This build may not know the later entries, and
-            // must then stop with the raise applied.
+            // An entry that raises the cluster version ends the batch. This build may not understand the entries after it. In
+            // that case the node must stop, but only after it has applied the new version.
             if batch.is_full() || batch.entries.last().is_some_and(BatchEntry::raises_version) {
                 break;
             }
-            // An entry that is not there yet must not hold up the answers to those that are.
+            // Take only entries that are ready. Waiting for another entry would delay the replies to those already in the batch.
             next = entries.next().now_or_never().flatten();
         }
         Ok(if batch.entries.is_empty() { None } else { Some(batch) })
@@ -195,7 +196,7 @@ pub(crate) struct AppliedBatch {
     pub(crate) leases: Vec<LeaseChange>,
 }
 
-/// Applies a prefix of `entries`. It stops once the replies or changes reach their limits, or when an entry
+/// Applies as many of `entries` as possible, in order. It stops once the replies or changes reach their limits, or when an entry
 /// needs the disk and the caller must not block.
 pub(crate) fn apply(tables: &mut TableWriter, entries: &[BatchEntry]) -> Result<AppliedBatch, StateError> {
     tables.batch(|tables| apply_entries(tables, entries))
@@ -247,7 +248,8 @@ fn apply_entries(tables: &mut TableWriter, entries: &[BatchEntry]) -> Result<App
             break;
         }
     }
-    // A new savepoint keeps the rows of the head (the revisions and counters) apart from those of the last request.
+    // Start a new savepoint, so that the rows written below for the head (the revisions and counters) do not count as part of
+    // the last request's changes.
     applier.before();
     let (head, leases) = applier.finish();
     if let Some(applied) = applied {
@@ -257,8 +259,9 @@ fn apply_entries(tables: &mut TableWriter, entries: &[BatchEntry]) -> Result<App
     Ok(AppliedBatch { results, summary: StateSummary::new(&head, applied), leases })
 }
 
-/// Applies a request. If its changes cannot spill to a temporary file, it is applied in memory, because a committed
-/// request cannot be refused. That also leaves all disk space to its checkpoint.
+/// Applies a request. A large request normally spills its changes to a temporary file. If that fails, the request is applied
+/// again entirely in memory, because a committed request cannot be refused. Doing so also leaves all free disk space for the
+/// checkpoint that stores its changes.
 fn apply_request(
     applier: &mut Applier<'_>,
     before: &ApplierSavepoint,
@@ -277,8 +280,9 @@ fn apply_request(
     }
 }
 
-/// The lineage (the log's running hash) at the last applied entry. If release 0.1.3 applied the raise to version 5 and then stopped,
-/// there is none yet, and it begins here.
+/// Loads the lineage (the running hash of the log) as of the last applied entry. The hash normally begins when the cluster
+/// version is raised to 5. If release 0.1.3 applied that raise and then stopped, no hash is stored yet, so this function begins
+/// it.
 fn load_lineage(tables: &mut TableWriter, applied: Option<LogId>) -> Result<Option<Lineage>, StateError> {
     let stored = Lineage::load(tables)?;
     let (None, Some(applied)) = (stored, applied) else { return Ok(stored) };
@@ -288,15 +292,15 @@ fn load_lineage(tables: &mut TableWriter, applied: Option<LogId>) -> Result<Opti
             lineage::add_anchor(tables, lineage.anchor)?;
             Ok(Some(lineage))
         }
-        // `NotInMemory` is harmless here: the cache knows that the log has no running hash only after an earlier batch has
-        // checked the cluster version.
+        // `NotInMemory` can be treated like a version below 5. The missing hash was just looked up without the disk, which is
+        // possible only if an earlier batch has done so too, and has checked the cluster version.
         Ok(_) | Err(StateError::NotInMemory) => Ok(None),
         Err(error) => Err(error),
     }
 }
 
-/// Adds an entry that was just applied to the log's running hash. The hash is also stored as an anchor if this is the
-/// first hashed entry, or a leader's first entry or first request.
+/// Adds an entry that was just applied to the log's running hash. If it is the first hashed entry, or a leader's first entry or
+/// first request, the hash is also stored as an anchor, by which logs can still be compared after the entry is purged.
 fn extend_lineage(
     tables: &mut TableWriter,
     before: Option<Lineage>,
@@ -327,7 +331,7 @@ pub(crate) fn replay(tables: &mut TableWriter, entries: Vec<Entry>) -> Result<()
     apply_all(tables, &batch.entries)
 }
 
-/// Applies all entries, for whose replies nobody waits.
+/// Applies all of `entries` and discards their replies, for which no task waits.
 pub(crate) fn apply_all(tables: &mut TableWriter, entries: &[BatchEntry]) -> Result<(), StateError> {
     let mut left = entries;
     while !left.is_empty() {
@@ -371,8 +375,8 @@ impl StateSummary {
     }
 }
 
-/// The summary of the newest state, readable without a lock. Its fields are set one by one, after readers can see
-/// that state. A reader may see a newer revision with an older index, but never the reverse.
+/// The summary of the newest state, readable without a lock. Its fields are updated one by one, after the new state has become
+/// visible to readers. So a reader may see a newer revision with an older applied index, but never the reverse.
 #[derive(Debug, Default)]
 pub(crate) struct PublishedSummary {
     revision: AtomicU64,

@@ -1,7 +1,6 @@
-//! What one write may do. All other writes wait while it is applied.
+//! Limits on how much one write may read, return and delete. They exist because all other writes wait while a write is applied.
 //!
-//! These limits decide the result of a logged request, so they must stay as they are. Other limits need another cluster
-//! version.
+//! These limits decide the result of a logged request, so they must stay as they are. Changing a limit needs a new cluster version.
 
 use aspen_model::{KvError, Request, limits};
 
@@ -16,12 +15,11 @@ pub const DELETE_CEILING_BYTES: usize = 256 * 1024 * 1024;
 /// Bytes of keys and values that one write compares and reads in cluster version 1.
 const SCAN_MAX_BYTES: usize = 128 * 1024 * 1024;
 
-/// Bytes that one write may compare and read from cluster version 2 on: all that etcd holds with its default
-/// quota.
+/// Bytes that one write may compare and read from cluster version 2 on. This equals etcd's default quota for its whole database.
 const SCAN_CEILING_BYTES: usize = 2 * 1024 * 1024 * 1024;
 
-/// Bytes of values that the puts with `ignore_value` of one write may copy, if the write defers keys: 128 of the
-/// longest values that etcd takes by default.
+/// The most bytes of values that one write may copy through puts with `ignore_value`. It applies to writes with
+/// `may_defer_keys`, whose replies may leave out keys. It allows 128 of the longest values that etcd accepts by default.
 pub const COPY_CEILING_BYTES: usize = limits::TXN_OPS_MAX_COUNT * limits::REQUEST_MAX_BYTES;
 
 const _: () = assert!(limits::KEY_MAX_BYTES <= DELETE_MAX_BYTES);
@@ -59,7 +57,8 @@ pub(crate) struct Budget {
     pub(crate) scanned_bytes: Limit,
     /// Rows that the write may still read at older revisions.
     pub(crate) old_rows: usize,
-    /// Whether a range read in key order returns only its first keys if it exceeds `returned_bytes`. Otherwise the write is refused.
+    /// What happens if a range read in key order exceeds `returned_bytes`. If true, the read returns only its first keys. If
+    /// false, the write is refused.
     pub(crate) cuts_ranges: bool,
     pub(crate) deleted_keys: Limit,
     pub(crate) deleted_bytes: Limit,

@@ -1,4 +1,4 @@
-//! Adds and revokes clients, and binds their tickets to keys.
+//! Adds and revokes the cluster's registered clients. A client redeems a ticket, which binds its record to its public key.
 
 use aspen_model::{AuthError, AuthNoun, CLIENTS_MAX_COUNT, Client, ClientRedemption, ROOT};
 use prost::Message;
@@ -33,7 +33,8 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// The same key may redeem a ticket again, because a client asks several members at once.
+    /// Redeems a client's ticket, which binds the client to the redeeming public key. The same key may redeem the ticket again,
+    /// because a client asks several members at once.
     pub(super) fn redeem_client_ticket(
         &mut self,
         redemption: &ClientRedemption,

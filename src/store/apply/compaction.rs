@@ -37,8 +37,9 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Compacts in cluster version 2 and later. A purge that stopped inside the previously compacted revision
-    /// has kept that revision's deletions, so it is rewound to the start of that revision.
+    /// Compacts at `requested`, in cluster version 2 and later. If the purge had stopped partway through the previously
+    /// compacted revision, its position is moved back to the start of that revision. The purge had kept that revision's
+    /// deletions for watches, and must now remove them.
     pub(super) fn compact_and_rewind(&mut self, requested: Revision) -> Result<(), Failure> {
         let (compacted, purged) = (self.head.revisions.compacted, head::load_purged(self.tables)?);
         self.compact(requested)?;
@@ -58,7 +59,8 @@ impl Applier<'_> {
         let (changes, more) = self.next_to_purge(max_bytes)?;
         let compacted = self.head.revisions.compacted;
         for ToPurge { change, superseded, deleted } in &changes {
-            // A revision that wrote a key twice keeps both changes while a watch can begin at it.
+            // If the compacted revision wrote a key twice, keep the overwritten change too, because a watch can still begin at
+            // that revision.
             if let Some(superseded) = superseded.filter(|superseded| superseded.revision < compacted) {
                 self.tables.remove(Table::Changes, &superseded.to_key());
             }
@@ -98,7 +100,7 @@ impl Applier<'_> {
                 change: ChangeId::from_key(&key)?,
                 superseded: match changed.previous {
                     Previous::Put(superseded) => Some(superseded),
-                    // An earlier deletion was removed when the purge reached it.
+                    // If the previous change was a deletion, nothing is left to remove: the purge removed it on reaching it.
                     Previous::None | Previous::Deleted(_) => None,
                 },
                 deleted: changed.live.is_none().then(|| sealed.part(changed.key)),

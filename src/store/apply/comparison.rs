@@ -1,6 +1,6 @@
-//! Comparisons, which decide which operations of a write run.
+//! Evaluates a transaction's comparisons, which decide which of its operations run.
 //!
-//! All of them look at the state before the write, those of nested transactions too, as etcd does it.
+//! As in etcd, all comparisons see the state before the write, including those of nested transactions.
 
 use std::cmp::Ordering;
 
@@ -14,7 +14,8 @@ use crate::mvcc::encoding::KeyMeta;
 use crate::mvcc::read;
 use crate::mvcc::tables::Tables;
 
-/// Decides the branches of a transaction that only reads. It may compare as much as a write.
+/// Evaluates the comparisons of a read-only transaction, and returns whether `success` runs, for it and each nested transaction
+/// that is reached. The comparisons have the same limits as those of a write.
 pub(crate) fn choose_branches(
     tables: &Tables,
     txn: &TxnRequest,

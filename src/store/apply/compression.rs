@@ -1,12 +1,13 @@
 //! Compresses the values of a request, on the member that accepts it.
 //!
-//! A request whose trailer has `original_bytes` has all of its values packed (`format/packed.rs`): those of puts, of a
-//! restore's rows and of mirrored events. Applying it copies them into the tables as they are, so replicas agree whatever
-//! their own settings and libraries are. Keys, and the operands of comparisons, are never compressed.
+//! If a request's trailer has `original_bytes`, all of its values are packed, that is, tagged as compressed or plain
+//! (`format/packed.rs`). This covers the values of puts, of a restore's rows and of mirrored events. Applying the request copies
+//! the packed values into the tables unchanged, so replicas agree whatever their own settings and libraries are. Keys, and the
+//! operands of comparisons, are never compressed.
 //!
 //! # Invariants
 //! - A request is logged with packed values only if that makes it shorter.
-//! - Limits apply to the original request, and expanding a request takes no more memory than they allow.
+//! - Limits apply to the original request, and decompressing a request takes no more memory than those limits allow.
 
 use std::mem;
 
@@ -31,7 +32,7 @@ pub struct Values {
 }
 
 impl Values {
-    /// Returns `None` if all values are too short to be compressed. The request is left unchanged.
+    /// Collects the values of `request`, which is left unchanged. Returns `None` if all values are too short to be compressed.
     pub fn of(request: &mut Request) -> Option<Self> {
         let mut count = 0;
         let mut longest = 0;
@@ -60,10 +61,11 @@ impl Values {
 pub struct PackedValues(Vec<Bytes>);
 
 impl PackedValues {
-    /// Encodes the request that the values came from, for the log of a cluster of version 4. The request is left unchanged.
+    /// Encodes `request` for the log with these packed values in place of its own. It must be the request that the values came
+    /// from, and is left unchanged. The cluster must have version 4 or later.
     ///
     /// # Errors
-    /// [`KvError::RequestTooLarge`], by the original length.
+    /// [`KvError::RequestTooLarge`], if the request is too long before compression.
     pub fn encode(mut self, request: &mut Request) -> Result<Proposal, KvError> {
         let original_bytes = request.encoded_len();
         self.swap(request);
@@ -91,7 +93,8 @@ pub(crate) fn encode_compressed(request: &Request) -> Result<Proposal, KvError> 
     }
 }
 
-/// The length of a proposal before compression. It skips the operation, so it takes no longer for a large one.
+/// The length of a proposal before compression. It does not decode the proposal's operation, so it takes no longer for a large
+/// proposal than for a small one.
 pub fn original_bytes(proposal: &Proposal) -> usize {
     let bytes = Trailer::decode(&proposal.0[..]).map_or(0, |trailer| trailer.original_bytes);
     usize::try_from(bytes).unwrap_or(usize::MAX).max(proposal.0.len())

@@ -1,8 +1,9 @@
-//! Puts, deletes and transactions.
+//! Applies puts, deletes and transactions.
 //!
-//! A request with `may_defer_keys` gets the keys that it reads in its reply only while they are few. Otherwise the
-//! operation's response gets a header instead, and the member that accepted the request reads the keys from its history
-//! ([`crate::state::query`]). The size of a reply therefore neither delays other writes nor decides whether the write takes effect.
+//! If a request has `may_defer_keys`, its reply includes the keys that it reads only if they are few. Otherwise the operation's
+//! response gets only a header, and the member that accepted the request later reads the keys from its own history
+//! ([`crate::state::query`]). The size of a reply therefore neither delays other writes nor decides whether the write takes
+//! effect.
 
 use std::vec;
 
@@ -25,18 +26,20 @@ use crate::mvcc::table::Table;
 use crate::mvcc::tables::Tables;
 use crate::mvcc::value::encode_change_row;
 
-/// The bytes and rows that a write may read into its reply before it leaves the keys to a later read of the history. Thousands of such
-/// replies are in flight at a time.
+/// The most bytes and rows that a write reads directly into its reply. Beyond that, the keys are read from the history
+/// afterwards. The limit is small because thousands of such replies are in flight at a time.
 const INLINE: Allowance =
     if cfg!(test) { Allowance { bytes: 200, rows: 8 } } else { Allowance { bytes: 16 * 1024, rows: 1_024 } };
 
 /// A write in progress, and what it may still do.
 pub(crate) struct WriteContext {
-    /// Whether `success` runs, for each transaction in the order in which they come.
+    /// The outcome of each transaction's comparisons: true if its `success` branch runs. The transactions, including nested
+    /// ones, are in the order in which they are reached.
     choices: vec::IntoIter<bool>,
     pub(crate) next: ChangeId,
     pub(super) budget: Budget,
-    /// What the write may still read into its reply. It is `None` if no keys may be left to a later read.
+    /// How many more bytes and rows the write may read directly into its reply. It is `None` if the reply must contain all keys,
+    /// because the request does not allow reading them from the history later.
     inline: Option<Allowance>,
     stores_value_lengths: bool,
 }

@@ -1,12 +1,12 @@
 //! Tracks the time that leases have left. Every member tracks it, but only the leader expires leases.
 //!
-//! Most renewals are not logged, so a new leader cannot know of them. But from cluster version 3 on, the first renewal of
-//! each lease in each term is. A lease that the log does not show as granted or renewed in a term is therefore idle, and
-//! the next election does not restart its time. So abandoned leases expire even while leaders keep changing.
+//! Most renewals are not logged, so a new leader cannot know of them, and restarts the leases' timers. But from cluster version
+//! 3 on, the first renewal of each lease in each term is logged. A lease that the log does not show as granted or renewed in a
+//! term is called idle, and the next election does not restart its timer. So abandoned leases expire even while leaders keep
+//! changing.
 //!
 //! # Invariants
-//! - A lease never expires early: its time restarts whenever a renewal may have been acknowledged to a
-//!   client.
+//! - A lease never expires early: its timer restarts whenever a renewal may have been acknowledged to a client.
 //! - A lease that is idle on any member is idle on a leader that has applied the same entries.
 
 use std::collections::BTreeMap;
@@ -51,7 +51,7 @@ pub enum LeaseChange {
 #[derive(Debug, Default)]
 pub struct LeaseClock {
     leases: Mutex<BTreeMap<i64, LeaseTimer>>,
-    /// Set when leases are loaded from a state, which does not say how long they have been idle.
+    /// Set when the leases are loaded from the tables, which do not record how long ago each lease was last renewed.
     lacks_idle_times: AtomicBool,
 }
 
@@ -65,7 +65,7 @@ struct LeaseTimer {
     renewed_at: Instant,
     /// Whether the lease has not been renewed since `renewed_at`, and its next renewal will be logged.
     is_idle: bool,
-    /// No entry after this log index has granted or renewed the lease.
+    /// A log index at or after the last entry that granted or renewed the lease.
     logged_until: u64,
     /// Whether this node, as the leader, found the lease expired and is revoking it. The flag means nothing
     /// once another node leads.
@@ -130,7 +130,8 @@ impl LeaseClock {
                 LeaseChange::Ended { id } => {
                     self.lock().remove(&id);
                 }
-                // `tables` already includes the batch's later lease changes. This loop repeats them, which gives the same leases.
+                // Reload all leases from `tables`. The tables already include the batch's later lease changes, which this loop
+                // then applies a second time. That is harmless, and ends with the same leases.
                 LeaseChange::Restored => self.replace(tables)?,
             }
         }
@@ -182,7 +183,8 @@ impl LeaseClock {
             .collect()
     }
 
-    /// Whether the leases were loaded from a state, and no other member has reported the times since their last renewals yet.
+    /// Whether this node still needs another member to report how long ago each lease was last renewed. That is the case after
+    /// the leases were loaded from the tables.
     pub fn lacks_idle_times(&self) -> bool {
         self.lacks_idle_times.load(Ordering::Relaxed)
     }
@@ -197,7 +199,8 @@ impl LeaseClock {
         IdleLeases { applied_index, idle_ms: idle.map(|(id, timer)| (*id, since(timer))).collect() }
     }
 
-    /// Adopts another member's times since the last renewals, except for leases that may have been renewed after its report.
+    /// Takes over another member's report of how long ago each lease was last renewed. Leases that may have been renewed since
+    /// that report are skipped.
     pub fn learn(&self, idle: &IdleLeases) {
         #[cfg(madsim)]
         if planted::has(Bug::IdleTimesNotLearned) {
@@ -221,7 +224,7 @@ impl LeaseClock {
         let mut leases = self.lock();
         let timer = leases.get_mut(&id).filter(|timer| timer.lives())?;
         timer.renewed_at = timer.renewed_at.max(at);
-        // This renewal is newer than any idle time that another member may report.
+        // Ensure that no other member's report of idle times overrides this renewal, which is newer than any such report.
         timer.logged_until = u64::MAX;
         Some(timer.ttl)
     }
@@ -244,7 +247,8 @@ impl LeaseClock {
         expired.collect()
     }
 
-    /// Whether a lease that [`Self::expired`] returned is still to be revoked. A new lease with the same ID is not.
+    /// Whether a lease that [`Self::expired`] returned still needs to be revoked. It is false if a new lease has taken the same
+    /// ID since.
     pub fn awaits_revocation(&self, id: i64) -> bool {
         self.lock().get(&id).is_some_and(|timer| !timer.lives())
     }

@@ -45,7 +45,8 @@ impl Applier<'_> {
         self.leases.extend(ids.iter().map(|&id| LeaseChange::Renewed { id }));
     }
 
-    /// Applies the blank entry with which a leader begins its term. Before cluster version 3, leaders log no renewals.
+    /// Applies the blank entry with which a leader begins its term, by notifying the lease clock. It does nothing before cluster
+    /// version 3, because leaders then log no renewals.
     pub(crate) fn begin_term(&mut self) -> Result<(), StateError> {
         if admissions::cluster_version(self.tables)? >= ClusterVersion::THIRD {
             self.leases.push(LeaseChange::TermBegan);

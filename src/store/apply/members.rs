@@ -1,13 +1,13 @@
-//! Decides which nodes may join. It issues and redeems tickets, records each member's data directory, and
-//! ensures that all members support the cluster's version.
+//! Decides which nodes may join. It issues and redeems join tickets, records which data directory each member uses, and ensures
+//! that all members support the cluster's version.
 //!
 //! # Invariants
-//! - Redeeming takes one use and allots one id, both or neither. The same node that asks again with the same
-//!   ticket gets the same answer, and takes nothing.
-//! - An id is never allotted twice, nor one that a member has had.
-//! - At most `JOIN_TICKETS_MAX_COUNT` tickets and `PEERS_MAX_COUNT` nodes are kept, and the
-//!   keys of `FORMER_MEMBERS_MAX_COUNT` former members.
-//! - Only members have departures. Only members and former members have machines.
+//! - Redeeming a ticket consumes one of its uses and assigns one node ID, both or neither. If the same node asks again with the
+//!   same ticket, it gets the same answer and consumes no further use.
+//! - An ID is never assigned twice, and neither is an ID that a member has had.
+//! - At most `JOIN_TICKETS_MAX_COUNT` tickets and `PEERS_MAX_COUNT` nodes are kept, and the public keys of
+//!   `FORMER_MEMBERS_MAX_COUNT` former members.
+//! - Only members have a record of a pending removal (a departure). Only members and former members have a record of their machine.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,15 +27,15 @@ use crate::mvcc::machine::Machine;
 use crate::mvcc::table::Table;
 use crate::types::StoredMembership;
 
-/// Join tickets that have not expired. Each is a row in the state of every member.
+/// The most unexpired join tickets that a cluster may have. Each is a row in the state of every member.
 pub(super) const JOIN_TICKETS_MAX_COUNT: usize = 1_024;
 
-/// How long expired tickets and unused admissions are kept. Meanwhile such a ticket is refused as expired,
-/// and a node that has redeemed its ticket can still join.
+/// How long the cluster remembers expired tickets, and nodes that redeemed a ticket but have not joined. During this time, such
+/// a ticket is refused as expired, and such a node can still join.
 pub(super) const JOIN_REMEMBERED_MS: u64 = 24 * 60 * 60 * 1_000;
 
-/// Keys of removed members that the cluster refuses; beyond that the member that was removed first is
-/// forgotten. A cluster that replaces a member every day reaches this number after three years.
+/// The most removed members whose public keys the cluster remembers and refuses. Beyond this number, the member that was removed
+/// first is forgotten. A cluster that replaces a member every day reaches it after three years.
 pub const FORMER_MEMBERS_MAX_COUNT: usize = 1_024;
 
 /// The members of the cluster as of the entry that is being applied.
@@ -76,8 +76,8 @@ impl Applier<'_> {
         Ok(AdmissionReply::default())
     }
 
-    /// Applies a change of the membership. A removed member loses its admission, and can return only under a
-    /// new ID. Its key is kept, so that nodes which join later also know that it was removed.
+    /// Applies a change of the membership. The record that admitted a removed member is deleted, so that node can return only
+    /// under a new ID. Its public key is kept, so that nodes which join later also know that it was removed.
     pub(crate) fn membership(&mut self, membership: &StoredMembership) -> Result<(), StateError> {
         let now = members_of(membership);
         for (node_id, admitted) in admissions::nodes(self.tables)? {
@@ -104,8 +104,8 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Records the keys of removed members. A key leaves the record when it is a member's again, not when it redeems a
-    /// ticket: that node may never join.
+    /// Updates the list of the public keys of removed members. A key is taken off the list once its node is a member again.
+    /// Redeeming a ticket is not enough, because the node may never join.
     fn note_former_members(&mut self, now: &Members, removed_at: u64) -> Result<(), StateError> {
         let before = self.members()?.clone();
         let keys: BTreeSet<&PublicKey> = now.values().collect();
@@ -198,7 +198,8 @@ impl Applier<'_> {
         let node_id = listed.filter(is_free).or(highest.0.checked_add(1).map(NodeId));
         let node_id = node_id.ok_or_else(|| refused(JoinRefusal::NoIdLeft))?;
         if let Some((earlier, _)) = known {
-            // This key was admitted before, with another directory or ticket, but never became a member.
+            // A node with this public key was admitted before, with another data directory or ticket, but never became a member.
+            // Remove that earlier record.
             self.tables.remove(Table::Admissions, &admissions::node_key(*earlier));
         }
         self.put_row(&admissions::ticket_key(&hash), &IssuedTicket { uses_left, ..ticket });
@@ -218,8 +219,9 @@ impl Applier<'_> {
         Ok(node_id)
     }
 
-    /// Records a member's latest start count, and the cluster version that its build supports. A record with another
-    /// `incarnation` than the first is ignored: under the same ID and key, it means that the node lost its data directory.
+    /// Records how often a member has started, and the cluster version that its build supports. The report is ignored if its
+    /// `incarnation` (the random ID of the data directory) differs from the recorded one, because the node has then lost its
+    /// data directory.
     fn record_member(&mut self, member: &MemberRecord) -> Result<(), StateError> {
         let MemberRecord { incarnation, starts, .. } = *member;
         let (node_id, supports) = (NodeId(member.node_id), ClusterVersion(member.supports));
@@ -249,8 +251,10 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Removes the admission that a member's key has under another ID. A delayed join request from the machine's previous
-    /// process leaves one, if it displaces the member's own admission just before the member is added.
+    /// Removes and returns the record that admits a member's public key under a second node ID, if there is one.
+    ///
+    /// A delayed join request from the machine's previous process can cause this, by replacing the node's admission record just
+    /// before the node becomes a member.
     fn take_pending(&mut self, key: &PublicKey) -> Result<Option<Admitted>, StateError> {
         if admissions::cluster_version(self.tables)? < ClusterVersion::FOURTH {
             return Ok(None);
@@ -262,8 +266,8 @@ impl Applier<'_> {
         }))
     }
 
-    /// Raises the cluster's version if all members support it. A member that joined after the leader's
-    /// decision may not.
+    /// Raises the cluster's version if all members support the new one. A member may lack that support if it joined after the
+    /// leader decided to raise the version.
     fn raise_version(&mut self, version: ClusterVersion) -> Result<(), StateError> {
         let nodes = admissions::nodes(self.tables)?;
         let supports = |(node_id, public_key): (&NodeId, &PublicKey)| {

@@ -51,9 +51,9 @@ use crate::mvcc::sessions::Answer;
 use crate::mvcc::table::Table;
 use crate::mvcc::value::encode_change_row;
 
-/// Highest revision that a restore begins at. Writes never reach it in the life of a cluster, so a backup
-/// beyond it is corrupt or forged. The writes that follow have as many revisions again below
-/// [`limits::BACKUP_REVISION_MAX`].
+/// The highest revision that a restore may give the store. Writes never reach it in the life of a cluster, so a backup beyond it
+/// is corrupt or forged. It is half of [`limits::BACKUP_REVISION_MAX`], which leaves the other half for writes after the
+/// restore.
 pub(super) const RESTORE_REVISION_MAX: u64 = 1 << 61;
 
 const _: () = assert!(RESTORE_REVISION_GAP < RESTORE_REVISION_MAX);
@@ -120,7 +120,8 @@ impl Applier<'_> {
         if number > expected {
             return Ok(Err(KvError::RestoreOutOfOrder { given: number, expected }));
         }
-        // The checksum and the limits are those of the original rows.
+        // The rows may be compressed in the log. They are expanded first, because the checksum and the size limits apply to the
+        // uncompressed rows.
         let original_bytes = self.original_bytes;
         let packed = (original_bytes != 0).then_some(rows);
         let malformed = |error| DecodeRequestError::of_value(original_bytes, &error);
@@ -133,8 +134,8 @@ impl Applier<'_> {
         if crc32c::crc32c(rows) != checksum {
             return Ok(Err(bad(format!("chunk {number} fails its checksum"))));
         }
-        // Rows of release 0.1.0 are converted here and not before they are logged, because the restore's commit names the
-        // checksums of the chunks as they were sent.
+        // Rows in the layout of release 0.1.0 are converted to the current layout here. They cannot be converted before they are
+        // logged, because the restore's commit step carries the checksums of the chunks as the client sent them.
         let is_old = packed.is_none() && limits.allows_old_rows && legacy_backup::is_old_chunk(rows);
         let converted = is_old.then(|| legacy_backup::convert(rows)).flatten();
         let rows = converted.as_deref().unwrap_or(&rows[..]);
@@ -255,7 +256,8 @@ impl Applier<'_> {
         self.head.leases = restoring.staged_leases;
         let continues = catalog.as_ref().is_some_and(|catalog| import::may_continue(&restoring, catalog));
         let revision = if continues { restoring.backup_revision } else { restoring.revision };
-        // No restored change supersedes another, so there is nothing to purge.
+        // Each restored key has only one version, so there are no old versions to delete. Mark the history as purged through
+        // this revision.
         head::store_purged(self.tables, ChangeId { revision, sub: u32::MAX });
         head::store_restoring(self.tables, None);
         self.restart_history_at(revision, id);
@@ -275,7 +277,7 @@ impl Applier<'_> {
         Ok(Ok(self.restore_reply(false)))
     }
 
-    /// Makes a revision that no client has seen the newest one, and the oldest that can be read.
+    /// Moves the store to `revision`, which no client has seen, and marks all earlier revisions as compacted.
     fn restart_history_at(&mut self, revision: Revision, id: RestoreId) {
         self.head.revisions.current = revision;
         self.head.revisions.compacted = revision;
@@ -335,8 +337,8 @@ impl Applier<'_> {
     }
 }
 
-/// The revision at which restored keys appear: `RESTORE_REVISION_GAP` above this one, so above all that clients can have
-/// seen.
+/// The revision at which restored keys appear. It is `revision` plus `RESTORE_REVISION_GAP`, and so higher than any revision
+/// that clients can have seen.
 fn beyond(revision: Revision) -> Result<Revision, KvError> {
     let max = RESTORE_REVISION_MAX;
     let beyond = revision.0.checked_add(RESTORE_REVISION_GAP).filter(|beyond| *beyond <= max);
@@ -351,7 +353,8 @@ fn bad(reason: String) -> KvError {
     KvError::BadRestore { reason }
 }
 
-/// Adds one chunk to the staged totals, which are computed like those in the backup's trailer.
+/// Adds one chunk to the running totals (keys, chunks and checksum) of a restore in progress. They are computed like the totals
+/// at the end of a backup file.
 pub(crate) fn with_chunk(staged: BackupTotals, keys: u64, chunk_checksum: u32) -> BackupTotals {
     let BackupTotals { keys: rows, chunks, checksum } = staged;
     let mut totals = Totals { rows: rows + keys, chunks, checksum };

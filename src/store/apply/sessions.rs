@@ -1,22 +1,20 @@
-//! Sessions: a request that is sent again is applied once and gets the first reply.
+//! Sessions, which ensure that a retried write is applied only once and gets its original reply.
 //!
-//! The table is bounded, so the session used longest ago is forgotten, and with it which of its writes
-//! were applied. A retry of such a write must then never be applied again. The argument:
+//! The number of sessions is limited, so the least recently used one is forgotten. The store then no longer knows which writes
+//! of that session it has applied, but must still never apply one again. This is why it never does:
 //!
-//! - Each write carries `since`, a revision its client had seen before it first sent the write. When
-//!   the write was applied, the store's revision was therefore at least `since`. The session remembers
-//!   that revision, the one *before* its last write; those before its earlier writes were not higher.
-//! - When the session is forgotten, the floor `forgotten` rises above the remembered revision. Every
-//!   retry of every write of that session has `since` below the floor, now and for ever, and a session
-//!   that is not known is refused below the floor.
-//! - A client that reads the current revision must be able to begin a session. The floor can exceed the
-//!   store's revision by one, if nothing has changed since before the session's last write. The store's
-//!   revision then moves up to the floor, without any change of keys.
+//! - Each write carries `since`, a revision that its client had seen before it first sent the write. So the store's revision was
+//!   at least `since` when the write was applied. The session records the store's revision from just *before* its last write,
+//!   which is therefore at least the `since` of all its writes.
+//! - A write of an unknown session is refused if its `since` is below a floor, `forgotten`. When a session is forgotten, the
+//!   floor rises above the revision that the session recorded. So all retries of that session's writes are refused from then on.
+//! - A client that reads the current revision must be able to begin a session. But if nothing has changed since before the
+//!   forgotten session's last write, the floor exceeds the store's revision by one. The store's revision is then raised to the
+//!   floor, without any change of keys.
 //!
 //! # Invariants
-//! There are at most [`limits::SESSIONS_MAX_COUNT`] sessions. Their replies exceed
-//! [`limits::SESSION_REPLIES_MAX_BYTES`] by at most one reply. Each session has one row in
-//! `Table::SessionOrder`.
+//! There are at most [`limits::SESSIONS_MAX_COUNT`] sessions. Their replies exceed [`limits::SESSION_REPLIES_MAX_BYTES`] by at
+//! most one reply. Each session has one row in `Table::SessionOrder`.
 
 use std::cmp::Ordering;
 use std::ops::Bound;
@@ -29,18 +27,19 @@ use crate::mvcc::error::StateError;
 use crate::mvcc::sessions::{Answer, SessionRow};
 use crate::mvcc::table::Table;
 
-/// What the table says about a write that carries a session.
+/// The result of looking up a write's session, which shows whether the write is new or a retry.
 pub(crate) enum Seen {
     /// The session is not known.
     Never,
-    /// The session is known, and the write comes after its last one. The fields are the session's row and its stored reply's length.
+    /// The session is known, and this write is newer than the session's last write. The fields are the session's row and the
+    /// length of its stored reply.
     Before(SessionRow, usize),
-    /// The write was answered already, or is refused.
+    /// The write must not be applied. This holds the stored reply if the write is a retry, or else the error that refuses it.
     Answered(Answer),
 }
 
 impl Applier<'_> {
-    /// Runs an operation, unless the session shows that it ran before or may have.
+    /// Applies a write, unless its session shows that the write was already applied or may have been.
     pub(super) fn run_once(&mut self, session: &Session, request: &Request) -> Result<Answer, StateError> {
         #[cfg(madsim)]
         if crate::testing::planted::has(crate::testing::planted::Bug::RetryAppliedTwice) {
@@ -80,15 +79,16 @@ impl Applier<'_> {
         })
     }
 
-    /// Accepts an unknown session only if it cannot be one that was forgotten.
+    /// Checks that a write whose session is unknown may begin a new session. It is refused if it could be a retry from a session
+    /// that the store has forgotten.
     pub(crate) fn admit_session(&self, session: &Session) -> Result<(), KvError> {
         let since = Revision::from(session.since);
         let (current, forgotten) = (self.head.revisions.current, self.head.sessions.forgotten);
         if since < forgotten {
             return Err(KvError::SessionExpired { forgotten });
         }
-        // No client can have seen this revision. If it were accepted, a retry could pass the check after the session is
-        // forgotten, and be applied twice.
+        // A `since` above the current revision is refused, because no client can have seen that revision. Otherwise a retry
+        // could still look new after its session was forgotten, and be applied twice.
         if since > current {
             return Err(KvError::FutureRevision { requested: since, current });
         }
@@ -110,8 +110,9 @@ impl Applier<'_> {
         let from_first = (Bound::Included(&first[..]), Bound::Unbounded);
         let oldest = self.tables.rows(Table::SessionOrder, from_first)?.next();
         let (stamp, id) = oldest.expect("sessions that are counted are in the order of use")?;
-        // The rows of `Table::SessionOrder` have no checksum. Each session stores its own stamp, so that
-        // corruption of the order cannot make this replica forget a different session than the others.
+        // The rows of `Table::SessionOrder` have no checksum, so each session's own row repeats its key in that table (its
+        // stamp). Comparing the two keeps a corrupt row from making this replica forget a different session than the other
+        // replicas.
         let Some(sealed) = self.tables.get(Table::Sessions, &id)? else {
             return Err(out_of_order(&stamp));
         };
@@ -130,7 +131,8 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Takes a session out of the order of last use and the session counters. The caller then removes or replaces its row.
+    /// Removes a session from the table that orders sessions by last use, and from the totals of sessions and reply bytes. The
+    /// caller then removes or replaces the session's own row.
     pub(crate) fn unlist_session(
         &mut self,
         id: &[u8],

@@ -1,7 +1,7 @@
-//! Reads a range inside a write whose reply holds all of its keys.
+//! Reads a range of keys as a part of a write, such as a transaction. All keys that are read go into the write's reply.
 //!
-//! Whether such a read exceeds the write's [`Budget`] decides whether the write takes effect. So what is counted here, and
-//! in which order, must stay as it is.
+//! A write is refused if its reads exceed its [`Budget`]. So changing what is counted here, or in which order, would change the
+//! outcome of logged writes. Both must stay as they are.
 
 use aspen_model::{KeyValue, KvError, RangeRequest, RangeResponse, SortTarget, limits};
 use bytes::Bytes;
@@ -14,7 +14,8 @@ use crate::mvcc::listing::{Order, Pause, Scan, Source, is_within};
 use crate::mvcc::read::{cost, key_value, value};
 use crate::mvcc::tables::Tables;
 
-/// Reads the keys that a request asks for. If they exceed the budget, the write is refused, unless `cuts_ranges` allows a partial response.
+/// Reads the keys that a range request inside a write asks for. If they exceed the write's `budget`, the write is refused,
+/// unless `budget.cuts_ranges` allows returning only the first keys.
 pub(super) fn read(
     source: &Source<'_>,
     request: &RangeRequest,
@@ -52,7 +53,8 @@ pub(super) fn read(
         && matches!(refusal, Some(KvError::ReturnsTooMuch { .. }));
     let response = whole.finish()?;
     if is_cut {
-        // As in a page of a read, the keys after the cut are not counted.
+        // The response holds only the keys that fit into the budget. The remaining keys are not counted, just as in one page of
+        // a paginated read.
         return Ok(RangeResponse { more: true, count: 0, ..response });
     }
     refusal.map_or(Ok(response), |refusal| Err(refusal.into()))
@@ -64,7 +66,7 @@ struct Whole<'r> {
     request: &'r RangeRequest,
     order: Option<Order>,
     response: RangeResponse,
-    /// The candidates for a sorted response, in any order.
+    /// If the request asks for sorting, the keys that may end up in the response. They are not sorted yet.
     unsorted: Vec<(KeyValue, KeyMeta)>,
     unsorted_bytes: usize,
     keys_max_count: usize,
@@ -98,11 +100,12 @@ impl Whole<'_> {
         Ok(self.budget.count_returned(cost(&kv)).map(|()| self.response.kvs.push(kv)))
     }
 
-    /// Keeps a key that may be among those of the response.
+    /// Keeps a key for a sorted response. Whether it is within the request's limit is decided later, by sorting.
     fn add_candidate(&mut self, order: Order, kv: KeyValue, live: KeyMeta) -> Result<(), KvError> {
         self.unsorted_bytes += cost(&kv);
         self.unsorted.push((kv, live));
-        // Surplus candidates are dropped only at twice the limit, so that dropping them costs no more than scanning the keys.
+        // Keys beyond the request's limit are dropped only once twice the limit was collected, so that dropping them costs no
+        // more than scanning them.
         let is_due = self.unsorted.len() / 2 >= self.keys_max_count;
         if is_due || self.unsorted_bytes / 2 > self.budget.returned_bytes.left() {
             self.prune(order);
@@ -111,7 +114,7 @@ impl Whole<'_> {
         Ok(())
     }
 
-    /// Drops the candidates that come after the last key of the response.
+    /// Drops the collected keys that sort too late to be within the request's limit.
     fn prune(&mut self, order: Order) {
         if self.unsorted.len() <= self.keys_max_count {
             return;

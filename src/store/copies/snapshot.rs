@@ -33,15 +33,16 @@ use growing::GrowingFile;
 pub use growing::SNAPSHOT_PIECE_BYTES;
 pub use partial::Receiving;
 
-/// The largest state file whose rows are all read just to learn whether a snapshot or backup fits onto the disk. For a larger
-/// file, its size is the estimate. While a snapshot is measured, no log entries are applied, for a second or two.
+/// Up to this size of the state's file, all rows are read to compute whether a snapshot or backup fits onto the disk. Above it,
+/// the file's size serves as the estimate. Measuring a snapshot stops the applying of log entries for a second or two.
 pub const SNAPSHOT_MEASURE_MAX_BYTES: u64 = 1024 * 1024 * 1024;
 
-/// Bytes of an incoming snapshot after which writeback is started. Large bursts would delay any member's log on the same disk.
+/// An incoming snapshot is written back to the disk each time this many bytes have arrived. Writing back much more at once would
+/// delay the log syncs of any member on the same disk.
 const RECEIVE_STEP_BYTES: u64 = 2 * 1024 * 1024;
 
-/// An open snapshot file, which stays readable after it is unlinked. Clones share the file. If a checkpoint
-/// replaces the snapshot, there is no file, and reads fail.
+/// A handle to a snapshot's file, which stays readable after it is unlinked. Clones share the file. A durable checkpoint of the
+/// state can also serve as Raft's snapshot. The handle then has no file, and reads fail.
 #[derive(Clone, Debug)]
 pub struct SnapshotData(Option<Arc<SnapshotFile>>);
 
@@ -177,7 +178,7 @@ pub(crate) struct SnapshotBytes {
 }
 
 impl SnapshotBytes {
-    /// Reads any file of blocks from an offset.
+    /// A reader that starts at `offset`. The file may be any file of checksummed blocks, not only a snapshot.
     pub(crate) fn at(file: Option<Arc<dyn DiskFile>>, offset: u64) -> Self {
         Self { file, offset }
     }
@@ -191,7 +192,8 @@ impl SnapshotBytes {
         self.offset
     }
 
-    /// Whether a chunk comes next that lies within the first `bytes` of the file. Reading the chunk verifies its length.
+    /// Whether the next block is a chunk (not the trailer) that ends within the first `bytes` of the file. This trusts the
+    /// chunk's length field, which is verified only when the chunk is read.
     pub(crate) fn has_chunk_within(&self, bytes: u64) -> io::Result<bool> {
         let Some(left) = bytes.checked_sub(self.offset + BLOCK_HEAD_BYTES as u64) else { return Ok(false) };
         let mut length = [0; size_of::<u32>()];
@@ -229,9 +231,11 @@ impl SnapshotInbox {
         Ok(IncomingSnapshot { file, len: 0, step_began_at: 0 })
     }
 
-    /// Begins to receive a snapshot, or continues after the intact chunks that an earlier transfer of it has left. What is
-    /// left of other snapshots is removed. It waits until the last transfer has ended and its snapshot is installed, so the
-    /// caller limits the time. A snapshot that still grows has no `checksum`, and `len` is an upper limit.
+    /// Begins to receive a snapshot. If an earlier transfer of the same snapshot was cut, this one continues after its intact
+    /// chunks. Partial files of other snapshots are removed.
+    ///
+    /// The call first waits until the previous transfer has ended and its snapshot is installed, so the caller must apply a
+    /// timeout. If the sender is still writing the snapshot, `checksum` is `None` and `len` is an upper limit.
     ///
     /// # Errors
     /// If the file cannot be created or opened.
@@ -266,7 +270,8 @@ pub enum Resumed {
     Complete(SnapshotData),
 }
 
-/// A snapshot that is being received. Dropping it before the end removes it, unless it can be resumed.
+/// A snapshot that is being received. If this is dropped before the transfer ends, the file is deleted, unless a later transfer
+/// can resume it.
 #[derive(Debug)]
 pub struct IncomingSnapshot {
     file: TemporaryFile,
@@ -281,7 +286,8 @@ impl IncomingSnapshot {
         self.len
     }
 
-    /// Whether the last chunk completed a step of `RECEIVE_STEP_BYTES`, and so started writeback. It is also true before any chunk.
+    /// Whether the last chunk started a writeback to the disk, which happens after every `RECEIVE_STEP_BYTES`. It is also true
+    /// before the first chunk.
     pub fn has_ended_step(&self) -> bool {
         self.step_began_at == self.len
     }
@@ -310,8 +316,8 @@ impl IncomingSnapshot {
         let (disk, path) = (self.file.disk.clone(), self.file.path.clone());
         let write = move || {
             file.write_all_at(offset, &chunk)?;
-            // A failure deletes the file at once, because the kernel reports a lost write only once, and the
-            // caller may have been cancelled.
+            // If the writeback fails, the file is deleted right here. The kernel reports a lost write only once, and the caller
+            // may have been cancelled and never see the error.
             if ends_step { file.write_behind().inspect_err(|_| drop(disk.remove(&path))) } else { Ok(()) }
         };
         let written = runtime::blocking(write).await?;

@@ -19,8 +19,9 @@ use tracing::error;
 use super::format::record::DecodeProblem;
 use crate::suggest;
 
-/// The advice that ends each error about a log, state or metadata that a node cannot start with. It warns
-/// against restoring a copy, because a rolled-back member forgets votes and entries that it has acknowledged.
+/// The advice at the end of each error that says that a node cannot start with its log, state or metadata. It warns against
+/// restoring a copy of the data directory, because the member would forget votes and entries that it has acknowledged since the
+/// copy.
 const WHAT_TO_DO: &str = "Run `aspen-node repair --data-dir DIR`: it repairs what it can, or prints how to replace the node. Restore a copy of the data directory instead only if this is the cluster's only node: a member of a larger cluster would forget writes and votes that it has acknowledged";
 
 /// The remedy for a data directory that a node cannot start with.
@@ -86,7 +87,7 @@ impl StorageFault {
         Self { file: file.to_owned(), place, problem: problem.to_string(), kind: Kind::Damaged }
     }
 
-    /// A file that the operating system does not read or write, as on a full disk.
+    /// An I/O failure at a location in a file: the operating system cannot read or write it, for example because the disk is full.
     pub(crate) fn failure(file: &Path, place: FaultLocation, problem: impl fmt::Display) -> Self {
         Self { kind: Kind::Failed, ..Self::new(file, place, problem) }
     }
@@ -126,8 +127,8 @@ impl FaultLocation {
     }
 }
 
-/// Runs a read of a database, and reports a panic as corruption of `file`. redb's assertions can fail on a
-/// page that was corrupted before its first read.
+/// Runs `look`, which reads a database, and reports a panic in it as corruption of `file`. A page that was already corrupt when
+/// it was first read can make redb's assertions fail.
 pub(crate) fn panic_as_corruption<T>(
     file: &Path,
     look: impl FnOnce() -> Result<T, StorageFault>,

@@ -1,8 +1,8 @@
-//! Opens and creates database files, and refuses incomplete ones.
+//! Opens and creates redb database files, and refuses incomplete ones.
 //!
-//! A new file is created under a temporary name and renamed once it is complete. So anything that is missing
-//! from it later is corruption. It must never be filled in silently, because the node would forget what it
-//! has acknowledged.
+//! A new file is created under a temporary name and renamed once it is complete. So if anything is missing from the file later,
+//! the file is corrupt. The missing part must never be recreated silently, because the node would forget what it has
+//! acknowledged.
 
 pub(crate) mod checksummed_file;
 mod header;
@@ -135,7 +135,7 @@ fn on_checked(
 fn open_file(disk: &dyn Disk, path: &Path) -> Result<Box<dyn StorageBackend>, OpenDatabaseError> {
     let io = |source| OpenDatabaseError::Io { path: path.to_owned(), source };
     let file = disk.open_database(path).map_err(io)?;
-    // The database library would take an empty file for a new database.
+    // An empty file is refused here, because redb would initialize it as a new database.
     if file.len().map_err(|error| io(error.into()))? == 0 {
         return Err(OpenDatabaseError::empty(path));
     }
@@ -233,7 +233,7 @@ pub(crate) fn explain(path: &Path, error: redb::Error) -> OpenDatabaseError {
 }
 
 impl StorageFault {
-    /// The error with which a read of the database fails. Only corruption is `InvalidData`.
+    /// Converts this into the I/O error that a read of the database returns. Its kind is `InvalidData` only for corruption.
     fn into_read_error(self) -> io::Error {
         let kind = if self.is_corruption() { io::ErrorKind::InvalidData } else { io::ErrorKind::Unsupported };
         io::Error::new(kind, self)

@@ -85,8 +85,8 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// Like [`DiskFile::evict_cached`], for the file at `path`.
     fn evict_cached(&self, path: &Path, offset: u64, length: u64);
 
-    /// Writes a range of a file back to the disk and waits for that, if the system supports it. It makes
-    /// nothing durable. The file's next sync reports any failure.
+    /// Writes a range of a file back to the disk and waits for that, if the system supports it. Unlike a sync, it does not
+    /// guarantee durability. If it fails, the file's next sync reports the error.
     fn write_back(&self, _path: &Path, _range: std::ops::Range<u64>) {}
 
     /// The disk space that a file takes, which is less than its length if it has holes.
@@ -144,8 +144,8 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// Removes a file if it exists, and returns no error. Inside the async runtime, the removal may finish after this call returns.
     fn discard(&self, path: &Path);
 
-    /// Like [`Self::discard`], for a file that the caller has open. The file is closed after it is unlinked,
-    /// so that its space can be freed in steps.
+    /// Like [`Self::discard`], for a file that the caller has open. The handle is closed only after the file is unlinked, so
+    /// that the file can be truncated gradually instead of freed at once.
     fn discard_open(&self, path: &Path, _file: Arc<dyn DiskFile>) {
         self.discard(path);
     }
@@ -188,7 +188,7 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     /// If the write fails. Some of the bytes may have been written.
     fn write_all_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
-    /// Extends the file by a range that takes space and reads as zeros. A real disk does not write them.
+    /// Extends the file by a range that takes disk space and reads as zeros. A real disk reserves the space without writing the zeros.
     ///
     /// # Errors
     /// [`io::ErrorKind::Unsupported`] if the file system has no such call, and those of [`Self::write_all_at`].
@@ -202,8 +202,8 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     /// If the sync fails. The data may then be lost, even if a later sync succeeds.
     fn sync(&self) -> io::Result<()>;
 
-    /// Like [`Self::sync`], for a file whose length has not changed since the last one. It skips the
-    /// modification time, which saves a write.
+    /// Like [`Self::sync`], for a file whose length has not changed since its last sync. It does not sync the modification time,
+    /// which saves a write.
     ///
     /// # Errors
     /// Those of [`Self::sync`].
@@ -211,11 +211,11 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
         self.sync()
     }
 
-    /// Waits for the write-back that the previous call started, and starts it for newer bytes. It makes
-    /// nothing durable.
+    /// Starts writing the file's dirty pages back to the disk, after waiting for the write-back that the previous call started.
+    /// Unlike a sync, it does not guarantee durability.
     ///
     /// # Errors
-    /// Those of [`Self::sync`], which does not report them again.
+    /// Those of [`Self::sync`]. A later sync does not report an error again that this call has returned.
     fn write_behind(&self) -> io::Result<()> {
         self.sync()
     }

@@ -11,10 +11,10 @@ use crate::copies::backup::{self, BackupDecoder, Decoded};
 use crate::files::format::blocks::{self, START_BYTES};
 use crate::mvcc::tables::TableWriter;
 
-/// A backup file, as the command line reads it and as a cluster restores it.
+/// Fuzzes a backup file, both as the command line reads it and as a cluster restores it.
 ///
-/// The result must not depend on how the input is split. An accepted backup must be restorable, and the
-/// restored store must give a valid backup again.
+/// The result must not depend on how the input is split into chunks. An accepted backup must be restorable, and the restored
+/// store must give a valid backup again.
 pub fn backup_file(input: &[u8]) -> bool {
     let is_taken = take_backup(input);
     take_backup(&mend(input, *b"ASPENBAK", |rows| {
@@ -105,7 +105,8 @@ fn restore(parts: &[Decoded]) {
         };
         match taken {
             Ok(_) => {}
-            // No revision is left beyond that of the backup.
+            // A restore may refuse a valid backup at its header, if the backup's revision is so high that the restore cannot
+            // move the store above it.
             Err(KvError::BadRestore { .. }) if matches!(part, Decoded::Header(_)) => return,
             Err(error) => panic!("a backup that is whole cannot be restored: {error}"),
         }

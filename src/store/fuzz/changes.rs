@@ -9,7 +9,8 @@ use crate::copies::backup::{
     BackupRow, ChainId, ChangeError, ChangeReader, ChangeRow, ChangeWriter, Position,
 };
 
-/// A change file. The writer accepts what the reader accepts, and its copy has the same content.
+/// Fuzzes a change file of a backup chain. If the reader accepts the input, the writer must accept its rows too, and the written
+/// copy must have the same content.
 pub fn change_file(input: &[u8]) -> bool {
     take(&mend(input, MAGIC, |rows| {
         let mut rest = &rows[..];

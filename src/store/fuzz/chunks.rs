@@ -8,7 +8,8 @@ use crate::copies::backup::compressed::{EXPANDED_MAX_BYTES, expand};
 use crate::copies::backup::{BackupHeader, VERSION, rows_of};
 use crate::files::format::blocks::{BLOCK_HEAD_BYTES, ChunkWriter};
 
-/// A chunk is refused, or expands within its limit. A backup with that chunk is refused, or can be restored.
+/// Fuzzes one compressed chunk of a backup. The chunk must be refused or decompress within the size limit. A backup that holds
+/// the chunk must be refused or be restorable.
 pub fn backup_chunk(input: &[u8]) -> bool {
     let Ok(rows) = expand(input) else { return false };
     let keys = rows_of(&rows).count() as u64;
@@ -27,7 +28,8 @@ pub fn backup_chunk(input: &[u8]) -> bool {
     take_backup(&file)
 }
 
-/// A compressed value with a lease, and a plain one whose key shares a prefix.
+/// Valid chunks for the fuzzer to start from. They have a key with a compressed value and a lease, and an uncompressed key that
+/// shares a prefix with it.
 pub fn chunk_seeds() -> Seeds {
     let first = b"\0\x05app/a\x02\x02\x01\x07\x3c\x01\x12\x01\0\x02\0\0\x1fa\x01\0\xff\xe7\x60aaaaaa";
     vec![("some", [&first[..], b"\x04\x01b\x02\x05\x03\0\0\0\x02hi"].concat())]

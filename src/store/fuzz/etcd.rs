@@ -7,7 +7,7 @@ use super::store::Store;
 use super::{Seeds, a_cluster};
 use crate::copies::etcd_snapshot::{self, Export};
 
-/// A snapshot of etcd. It is refused, or becomes a backup that can be restored.
+/// Fuzzes the conversion of an etcd snapshot. The input must be refused, or become a backup that can be restored.
 pub fn etcd_snapshot(input: &[u8]) -> bool {
     let take = |input: &[u8]| {
         let Ok((backup, _)) = etcd_snapshot::fuzz::convert(input) else { return false };
@@ -25,7 +25,7 @@ pub fn etcd_snapshot_seeds() -> Seeds {
     let mut store = Store::seeded();
     let grant = LeaseGrantRequest { id: 7, ttl: 60 };
     store.apply(Request::new(grant)).expect("the lease is new");
-    // With these, the bucket of keys needs a branch.
+    // These keys make etcd's bucket `key` too large for one leaf, so that the seed has a branch page.
     for number in 0..8 {
         let put = PutRequest {
             key: vec![b'k', number].into(),

@@ -69,14 +69,14 @@ pub fn request(proposal: &Proposal) -> bool {
         Err(KvError::RequestTooLarge { .. }) => return true,
         Err(error) => panic!("a request that was decoded cannot be encoded: {error}"),
     }
-    // Whatever a log holds is applied, or refused the same way by every member.
+    // Applying a valid logged request must not panic. It may be refused, which every member does in the same way.
     if crate::apply::compression::expand(logged.clone()).is_ok_and(|original| original.validate().is_ok()) {
         Store::seeded().apply_logged(logged).ok();
     }
     true
 }
 
-/// A write of the log, with several records.
+/// Decodes the input as one write to the Raft log's file, which holds several records, and checks that they survive a round trip.
 fn log_write(write: &[u8]) -> bool {
     for record in wal::write_for_fuzzing(write.to_vec(), true).unwrap_or_default() {
         match record {
@@ -119,7 +119,8 @@ fn in_state<H: Serialize + DeserializeOwned>(table: Table, record: &[u8]) -> boo
     encoding::verify_and_decode::<H>(table, KEY, record).is_ok()
 }
 
-/// Like `in_state`, for a change's header, which borrows from its record.
+/// Like `in_state`, but for a row of `Table::Changes`. That needs its own function, because the decoded header borrows from the
+/// record.
 fn changed(record: &[u8]) -> bool {
     const TABLE: Table = Table::Changes;
     let key = ChangeId { revision: Revision(5), sub: 1 }.to_key();

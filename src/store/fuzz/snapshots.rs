@@ -26,7 +26,7 @@ pub fn inbox() -> SnapshotInbox {
     SnapshotInbox::new(Arc::new(opened.expect("the disk is empty and works")))
 }
 
-/// A snapshot file, and one that a peer has sent.
+/// Fuzzes the decoding of a snapshot, whether it is a local file or was sent by a peer.
 ///
 /// Decoding must not panic. An accepted snapshot must have the same rows after it is written and read again.
 pub fn snapshot_file(input: &[u8]) -> bool {
@@ -90,7 +90,7 @@ fn a_row() -> Vec<u8> {
     row
 }
 
-/// Seals the rows of a chunk of a snapshot, and counts them.
+/// Corrects the checksums of the rows in a snapshot's chunk, and returns the number of rows.
 fn mend_state_rows(chunk: &mut Vec<u8>) -> u64 {
     let (mut count, mut mended) = (0, Vec::new());
     let mut rest = &chunk[..];

@@ -7,8 +7,8 @@ use crate::apply::compression::{encode_compressed, expand};
 use crate::files::format::packed::{COMPRESSED_MIN_BYTES, Value};
 use crate::mvcc::encoding::decode_request;
 
-/// As a client's value, any input survives compression. As a packed value, it expands to the same bytes whatever the
-/// buffer held before, or is an error.
+/// Fuzzes value compression in two ways. Taken as a client's value, the input must survive compression and decompression. Taken
+/// as a stored, tagged value, it must either fail to decompress, or give the same bytes whatever the output buffer held before.
 pub fn compressed_value(input: &[u8]) -> bool {
     let long: Vec<u8> = input.iter().copied().cycle().take(input.len() + COMPRESSED_MIN_BYTES).collect();
     let put = Request::put("k", long);
@@ -23,7 +23,7 @@ pub fn compressed_value(input: &[u8]) -> bool {
     true
 }
 
-/// Packed values of both kinds.
+/// Valid inputs for the fuzzer to start from: tagged values, both compressed and uncompressed.
 pub fn value_seeds() -> Seeds {
     vec![
         ("lz4", b"\x01\x00\x02\x00\x00\x1fa\x01\x00\xff\xe7\x60aaaaaa".to_vec()),

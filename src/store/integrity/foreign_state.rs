@@ -1,4 +1,5 @@
-//! Recognizes a state file that was copied from another cluster. Its checksums are right, and its log ids may fit too.
+//! Recognizes a state file that was copied from another cluster. Other checks can miss such a file, because its checksums are
+//! right, and its log IDs may match this node's log.
 
 use std::collections::BTreeSet;
 
@@ -22,10 +23,11 @@ impl KnownKeys {
         Self { node_id: metadata.node_id(), keys }
     }
 
-    /// Whether a state's membership is another cluster's: it has this node's ID, but none of the public keys that this node knows.
+    /// Whether `members`, the membership in a state file, belongs to another cluster. It does if it lists this node's ID, but
+    /// none of the public keys that this node knows.
     ///
-    /// A new node applies memberships from long before it joined. So a membership is not foreign if it is in
-    /// the node's own snapshot, or in `logged`, the entry at its index in the node's log.
+    /// A new node also applies memberships from long before it joined, which can look the same. So a membership is never foreign
+    /// if it equals the one in this node's `snapshot`, or the one in `logged`, the entry at the same index in this node's log.
     pub fn is_foreign(
         &self,
         members: &StoredMembership,

@@ -1,6 +1,6 @@
-//! Entries that are missing from the log when a node starts.
+//! Detects at startup that the log was purged beyond what the state has applied.
 //!
-//! If the state lacks them too, the node has lost writes, and must be healed.
+//! The entries in between are then in neither, so the node has lost writes, and must be repaired.
 
 use crate::state::StateMachine;
 use crate::wal::DiskLog;

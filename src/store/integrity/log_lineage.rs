@@ -1,8 +1,10 @@
-//! Says whether an entry of another node is part of this node's history, by the log and the state's lineage (ADR 0064).
+//! Checks whether a log entry of another node is also part of this node's history (ADR 0064).
+//!
+//! Log IDs alone cannot show that, because a leader whose disk was rolled back can reuse them for other entries. So this also
+//! compares the lineage that the state keeps: a running hash of all entries.
 //!
 //! # Invariants
-//! - An answer is based on one version of the log. A call fails if entries are truncated or purged while it
-//!   reads them.
+//! - An answer is based on one version of the log. A call fails if entries are truncated or purged while it reads them.
 //! - [`Relation::Twin`] is returned only if two hashes differ.
 
 #[cfg(test)]
@@ -23,19 +25,22 @@ use crate::state::StateReader;
 use crate::types::LogId;
 use crate::wal::{DiskLogReader, Slot};
 
-/// The most running hashes of applied entries that are cached. Each lagging member needs the hash at its own position.
+/// The most running hashes (each a hash of all log entries up to an applied index) that are cached. Several are needed, because
+/// each lagging member is compared at its own index.
 const REMEMBERED_MAX_COUNT: usize = 64;
 
-/// The most leaders whose last uncommitted entry is compared with another node's history. The newest leaders are chosen.
+/// When this log's uncommitted entries are compared with another node's history, only the last entry from each leader is used.
+/// This limits the number of those leaders. The most recent ones are chosen.
 const TAIL_LEADERS_MAX_COUNT: usize = 16;
 
-/// An entry, with what identifies the history that leads to it. It is sent, and must stay stable.
+/// A log entry's ID, with hashes that identify the history up to that entry. It is sent between nodes, so its encoding must stay
+/// stable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Position {
     /// The entry.
     pub log_id: LogId,
-    /// The running hash of all entries up to this one, and the last anchor: a leader's first entry or first request,
-    /// with its running hash. There are none below cluster version 5.
+    /// The running hash of all entries up to this one, and the latest anchor. An anchor is the ID and the running hash of a
+    /// leader's first entry or first request. Below cluster version 5, this is `None`.
     pub lineage: Option<(u64, Anchor)>,
 }
 
@@ -45,15 +50,16 @@ impl From<LogId> for Position {
     }
 }
 
-/// Whether a history has an entry. It is sent, and must stay stable.
+/// Whether a node's history contains a given entry of another node. It is sent between nodes, so its encoding must stay stable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Relation {
-    /// The history has the entry. For a purged entry, this means only that neither the anchors nor the order
-    /// of log IDs contradict it.
+    /// The history has the entry. If the entry was purged from the log, this means only that nothing contradicts it: neither the
+    /// order of log IDs, nor the hashes that the state keeps of each leader's first entries (anchors).
     Contains,
     /// The history ends before the entry, or has another ID at its index.
     Lacks,
-    /// The history has an entry with the same ID, but its running hash differs.
+    /// The history has an entry with the same log ID, but the hash of all entries up to it differs. So the two histories have
+    /// diverged.
     Twin,
 }
 
@@ -62,7 +68,8 @@ impl Applied {
         self.anchors.iter().rev().find(|anchor| anchor.log_id.index <= index).copied()
     }
 
-    /// Whether this history had `other`, whose index the log no longer has. `later` is an entry of this history at or after that index.
+    /// Whether this node's history included the entry `other`, at an index that this node has purged from its log. `later` is an
+    /// entry of this node at or after that index.
     fn relation_to_purged(&self, other: &Position, later: LogId) -> Relation {
         let anchors = self.anchor_at(other.log_id.index).zip(other.lineage.map(|(_, anchor)| anchor));
         match anchors {
@@ -74,13 +81,13 @@ impl Applied {
     }
 }
 
-/// The log and the state of one node, as one history. Clones share it.
+/// Compares other nodes' entries with this node's history, which consists of its log and its state. Clones share both.
 #[derive(Clone)]
 pub struct LogLineage {
     log: DiskLogReader,
     state: StateReader,
-    /// The running hashes that were computed, by index. The lock is held while the log is read, which may
-    /// take seconds.
+    /// A cache of the running hashes (of all entries up to an index), by index. The lock is held while the log is read, which
+    /// may take seconds.
     remembered: Arc<Mutex<BTreeMap<u64, u64>>>,
 }
 
@@ -95,7 +102,8 @@ impl LogLineage {
         self.log.committed().filter(|committed| self.log_reaches(*committed)).max(applied)
     }
 
-    /// Adds the running hash to the ID of an entry that this node has. The hash is missing if the entry is purged.
+    /// Returns the position of one of this node's entries: its ID, and the running hash of all entries up to it. The hash is
+    /// missing if the entry is purged.
     ///
     /// # Errors
     /// If the log or the state cannot be read, or the log has changed meanwhile.
@@ -119,7 +127,8 @@ impl LogLineage {
         let applied = self.state.lineage().await?;
         let slot = match applied.last {
             Some(last) if last.index == index => Slot::Entry(last),
-            // The log may be stale here, because installing a snapshot replaces the state first and purges the log afterwards.
+            // The state is ahead of the log, so the log's entry at this index may be outdated and is ignored. This happens while
+            // a snapshot is installed, which replaces the state first and purges the log afterwards.
             Some(last) if last.index > index && !self.log_reaches(last) => Slot::Before(last),
             _ => self.log.slot(index).await?,
         };
@@ -137,7 +146,8 @@ impl LogLineage {
         Ok(relation)
     }
 
-    /// The last entry of each leader that the log has after `committed`, the newest first, for up to `TAIL_LEADERS_MAX_COUNT` leaders.
+    /// Looks at the log's entries after `committed`, and returns the last one that each leader wrote. They are ordered newest
+    /// first, and limited to `TAIL_LEADERS_MAX_COUNT`.
     ///
     /// # Errors
     /// Those of [`Self::position`].

@@ -1,4 +1,5 @@
-//! Finds the durable position of a stopped node, so that a rolled-back data directory is recognized.
+//! Finds up to which log entry a stopped node's data is durable, so that a data directory that was rolled back to an older copy
+//! can be recognized.
 
 use std::io;
 
@@ -9,8 +10,8 @@ use crate::state::StateMachine;
 use crate::wal::DiskLog;
 
 impl DurablePosition {
-    /// The durable position at which a node stopped. If it stopped right after installing a snapshot, the
-    /// state is ahead of the log.
+    /// Reads from a stopped node's log and state how far its durable data reaches. Both are needed, because the state is ahead
+    /// of the log if the node stopped right after installing a snapshot.
     ///
     /// # Errors
     /// If the state cannot be read.

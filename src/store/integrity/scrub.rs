@@ -1,16 +1,16 @@
 //! The scrub, which slowly verifies everything on disk while the node runs.
 //!
-//! A pass verifies the log's records, the blocks of the state's file, the state's rows, and the chunks of the
-//! current snapshot. Both blocks and rows are needed, because redb answers from its own cache: the rows show
-//! that redb's data is intact, and the blocks that the disk holds the same bytes. The scrub evicts what it
-//! reads from the system's page cache first, so that it reads the disk.
+//! A pass verifies the log's records, the blocks of the state's file, the state's rows, and the chunks of the current snapshot.
+//! Both blocks and rows are needed, because redb answers from its own cache: the rows show that redb's data is intact, and the
+//! blocks that the disk holds the same bytes. The scrub evicts what it reads from the system's page cache first, so that it
+//! reads the disk.
 //!
-//! The scrub cannot see past the disk's own cache, and skips unused pages. Corruption of the log or the state
-//! raises the alarm, and the node stops. A corrupt snapshot is only rebuilt from the state.
+//! The scrub cannot see past the disk's own cache, and skips unused pages. Corruption of the log or the state raises the alarm,
+//! and the node stops. A corrupt snapshot does not stop the node, but is rebuilt from the state.
 //!
 //! # Invariants
-//! A step reads at most `SCRUB_STEP_MAX_BYTES` plus one record. Its read transaction lasts at most
-//! `SCRUB_STEP_MAX_MS`, plus the time for one record and for the backward scan.
+//! A step reads at most `SCRUB_STEP_MAX_BYTES` plus one record. Its read transaction lasts at most `SCRUB_STEP_MAX_MS`, plus the
+//! time for one record, and for scanning the step's rows a second time, backwards, to check their count.
 
 use std::io::BufReader;
 use std::sync::Arc;
@@ -97,8 +97,8 @@ impl Scrubber {
         }
     }
 
-    /// Does the next step of a pass. Returns the number of bytes read, or `None` at the end. It blocks on the disk, and may then sleep to
-    /// leave the disk to the log's syncs.
+    /// Does the next step of a scrub pass. Returns the number of bytes read, or `None` when the pass is complete. It blocks on
+    /// the disk, and may then sleep so that it does not hold up the Raft log's syncs.
     ///
     /// # Errors
     /// The first corruption that is found. [`Self::damage`] returns it too.

@@ -1,12 +1,14 @@
-//! A semaphore at which connections take turns by the amounts that they ask for (self-clocked fair queueing).
+//! A semaphore that is shared fairly among connections, weighted by the amounts that they ask for (self-clocked fair queueing).
 //!
-//! A request that must wait gets a virtual finish time: its amount, counted from its connection's previous request or from
-//! the request that was served last. The earliest goes first, so a backlog delays mostly the connection that has it.
+//! A request that must wait gets a virtual finish time. That is its amount plus the finish time of its connection's previous
+//! request, or of the request that was served last if that is later. The earliest finish time is served first, so a connection
+//! with many waiting requests delays mostly itself.
 //!
 //! # Invariants
-//! - The permits together stay within the capacity, except that a larger one may be the only one.
+//! - The sum of all permits stays within the capacity. A permit that exceeds the capacity is granted only if no other is held.
 //! - A full queue refuses the request that it would serve last, so one connection cannot lock others out.
-//! - A wait times out only while no permit is released or reports progress. Later arrivals cannot overtake a request for ever.
+//! - A wait times out only if meanwhile no permit is released and no holder reports progress. Later arrivals cannot overtake a
+//!   request for ever.
 
 #[cfg(test)]
 mod tests;
@@ -28,12 +30,14 @@ tokio::task_local! {
 }
 
 impl Flow {
-    /// The flow that the enclosing call of `enter` has set. All work outside such a call shares one flow.
+    /// The flow (usually a client's connection) for which the current code runs, as set by the enclosing call of `enter`. All
+    /// work outside such a call shares one flow.
     pub fn current() -> Self {
         CURRENT_FLOW.try_with(|flow| *flow).unwrap_or(Self(0))
     }
 
-    /// Makes this the current flow while `poll` runs, so that code below the API can queue by connection.
+    /// Makes this the current flow while `poll` runs. Code in lower layers can then queue requests by connection without being
+    /// passed the connection.
     pub fn enter<T>(self, poll: impl FnOnce() -> T) -> T {
         CURRENT_FLOW.sync_scope(self, poll)
     }
@@ -69,10 +73,12 @@ struct State {
     waiting: BTreeMap<Position, Waiter>,
     waiting_max_count: usize,
     backlogs: HashMap<Flow, Backlog>,
-    /// The virtual finish time of the waiter that last got a permit. It is measured in requested amounts, not by a clock.
+    /// The virtual finish time of the last waiting request that got a permit. Virtual time advances by the amounts that requests
+    /// ask for, not by a clock.
     virtual_time: u64,
     arrival_count: u64,
-    /// When a permit was last released, or has reported progress, while requests waited.
+    /// The last time at which, while requests were waiting, a permit was released or its holder reported progress. The timeouts
+    /// of waiting requests restart from it.
     moved_at: Option<Instant>,
 }
 
@@ -150,12 +156,13 @@ impl FairQueue {
         self.change(|state| state.usage.capacity = capacity);
     }
 
-    /// Changes the state, and serves the requests that fit then.
+    /// Runs `change` on the queue's state, and then grants permits to the waiting requests that now fit.
     fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.lock();
         let result = change(&mut state);
         let served: Vec<_> = std::iter::from_fn(|| state.serve_next()).collect();
-        // The lock is released first, because a permit whose waiter has gone is dropped below, which takes the lock again.
+        // Release the lock before passing the permits on. If a waiter has gone, its permit is dropped below, and dropping a
+        // permit takes the lock again.
         drop(state);
         for Waiter { amount, grant, .. } in served {
             grant.send(Permit { queue: self.clone(), amount }).ok();
@@ -232,7 +239,7 @@ impl Permit {
         ReplyShare::new(self)
     }
 
-    /// Releases all but this amount.
+    /// Shrinks the permit to `amount`, and returns the rest to the queue.
     pub fn keep(&mut self, amount: usize) {
         if amount < self.amount {
             self.queue.change(|state| state.usage.amount -= self.amount - amount);

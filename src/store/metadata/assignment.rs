@@ -1,4 +1,4 @@
-//! Gives a data directory without a log the ID under which its cluster has admitted it.
+//! Stores the node ID under which a cluster has admitted this node, in a data directory that has no log entries yet.
 
 use aspen_model::{ClusterId, NodeId, NodeInfo, Peer};
 
@@ -29,7 +29,8 @@ impl Metadata {
             if *roster != Roster::default() {
                 put(table, ROSTER, roster)?;
             }
-            // The bootstrap agreement is removed, because it would let this node vote without a log, as an initial member may.
+            // Any stored agreement to bootstrap a cluster is removed. It would mark this node as an initial member, which may
+            // vote although it has no log.
             table.remove(FOUNDING)?;
             put(table, ID_WAS_ASSIGNED, &true)
         })

@@ -58,12 +58,12 @@ pub enum MetadataError {
         /// The ID that the node was started with.
         given: NodeId,
     },
-    /// The directory's node has no id yet.
+    /// The directory has no node ID yet, because its node has not finished joining a cluster.
     #[error(
         "the data directory belongs to a node that has not finished joining its cluster: start it with its join ticket (--join) or its initial_cluster, or use an empty data directory"
     )]
     Unnamed,
-    /// The directory is another key's.
+    /// The directory belongs to a node with another public key.
     #[error(
         "the data directory belongs to the key {stored}, but the node was started with the key {given}. A node's key never changes: restore the old secret key, or use the new key with an empty data directory and a new node ID"
     )]
@@ -83,7 +83,7 @@ pub enum MetadataError {
         /// The cluster that the node was asked to join.
         given: ClusterId,
     },
-    /// More peers than are kept.
+    /// More peers were given than the metadata may store.
     #[error("cannot store {count} peers: the limit is {PEERS_MAX_COUNT}")]
     TooManyPeers {
         /// How many there were.

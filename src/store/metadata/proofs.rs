@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Metadata, MetadataError, PROOFS};
 
-/// One start of a node that a member has shown to run on a rolled-back directory. A node's oldest proof sorts first.
+/// A member's finding that one start of a node ran on a rolled-back data directory, such as an old copy. Among the proofs about
+/// one node, the oldest sorts first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Proof {
     /// The node whose data directory was rolled back.
@@ -18,13 +19,14 @@ pub struct Proof {
     pub starts: u64,
     /// The random boot ID of the start on the rolled-back directory.
     pub boot: u64,
-    /// The boot ID of the start that the witness knew. The proof does not apply to a directory that had this start after `boot`.
+    /// The boot ID of the node's start that `witness` remembered. The proof does not apply to a data directory on which that
+    /// start ran after the start `boot`.
     pub known_boot: u64,
-    /// The member that detected the rollback. If a copy of the directory has run beside its original, it is the node's own ID.
+    /// The member that detected the rollback. This equals `node_id` if a copy of the data directory has run beside its original.
     pub witness: NodeId,
 }
 
-/// Why a data directory neither votes, leads nor serves under its ID.
+/// Why a node must not vote, lead or serve under its node ID with this data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Exclusion {
     /// The directory lacks entries or a vote that it has acknowledged. This exclusion is permanent.
@@ -34,14 +36,15 @@ pub enum Exclusion {
     },
     /// The directory holds writes that its cluster lacks. This exclusion ends if a leader has the directory's complete history.
     Diverged {
-        /// A member that serves the other history.
+        /// A member that serves the cluster's history, which lacks this directory's writes.
         other: NodeId,
-        /// The revision of that history when this was found, if the member has stated it.
+        /// The revision of `other` when the divergence was found, if `other` has reported it.
         revision: Option<Revision>,
     },
 }
 
-/// What a node has learned about rollbacks in one cluster, under one ID.
+/// What a node has learned about rolled-back data directories, its own or other members'. It is valid only for one cluster and
+/// one node ID.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proofs {
     /// The cluster and the node ID under which the other fields were stored. They are ignored under any other cluster or ID.
@@ -50,7 +53,7 @@ pub struct Proofs {
     pub known: BTreeSet<Proof>,
     /// Why this directory is excluded, if it is.
     pub exclusion: Option<Exclusion>,
-    /// Whether the members rejected this node as a removed one when it last reached them.
+    /// Whether the members, at this node's last contact with them, rejected it because it had been removed from the cluster.
     pub is_removed: bool,
 }
 

@@ -23,19 +23,21 @@ pub struct DurablePosition {
 }
 
 impl DurablePosition {
-    /// Returns `now`, but with the log entry of `self` if that has both a greater log ID and a higher index.
+    /// Returns the current position `now`, but keeps the log position of `self` if that is further: if it has both a greater log
+    /// ID and a higher index. The vote always comes from `now`.
     #[must_use]
     pub fn or_further(self, now: Self) -> Self {
-        // Indexes are compared too, because a truncated entry may have a later term than the end of the longer log that replaced it.
+        // Comparing log IDs is not enough, because they order by term first. An entry that was truncated may have a later term
+        // than the last entry of the longer log that replaced it.
         let index = |log: Option<LogId>| log.map(|it| it.index);
         let is_further = self.log > now.log && index(self.log) > index(now.log);
         Self { log: if is_further { self.log } else { now.log }, vote: now.vote }
     }
 
-    /// Whether this log or vote is behind `before`.
+    /// Whether this position's log or vote is behind that of the earlier position `before`.
     pub fn lacks(&self, before: &Self) -> bool {
-        // The term of the last entry never falls either. A lower term reveals an old log that is long enough only because of
-        // uncommitted entries, which a leader later replaced by fewer.
+        // A log is also behind if its last entry has a lower term, because that term never falls. This detects an old copy of
+        // the log that reaches the index only with uncommitted entries, which a leader later replaced by fewer entries.
         let is_behind = |own: LogId, before: LogId| {
             own.index < before.index || own.leader_id.term < before.leader_id.term
         };
@@ -45,18 +47,19 @@ impl DurablePosition {
     }
 }
 
-/// A process of a node, and its data directory.
+/// One run of a node, from its start to its exit, and the data directory on which it runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Process {
     /// A random number that was generated with the data directory.
     pub incarnation: u64,
-    /// How often the node was started on it, this time included.
+    /// How often the node was started on this data directory, including this start.
     pub starts: u64,
     /// The boot ID, a random number that was generated when the process started.
     pub boot: u64,
     /// The newest cluster version that the process's build supports.
     pub supports: ClusterVersion,
-    /// The node's durable position. In another member's record, it is the furthest position that the process has reported.
+    /// How far the node's log and vote are on disk. If another member stores this `Process`, it is the furthest position that
+    /// the process has reported to that member.
     pub reached: DurablePosition,
 }
 

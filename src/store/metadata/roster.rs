@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use aspen_model::{Founders, NodeId, NodeInfo, PublicKey};
 use serde::{Deserialize, Serialize};
 
-/// The members by name. It is stored in the metadata: fields are only ever added at the end.
+/// What this node knows about the members that its setting `initial_cluster` names. It is stored in the metadata, so fields are
+/// only ever added at the end.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Roster {
-    /// For each name, the key of the member that last answered under it.
+    /// For each name in `initial_cluster`, the public key of the member that last answered under that name.
     pub keys: BTreeMap<String, PublicKey>,
     /// The initial members, if this node is one of them.
     pub initial: BTreeMap<NodeId, NodeInfo>,

@@ -1,4 +1,5 @@
-//! Memberships that other members have signed. A node shows them to a member that does not know it yet.
+//! Lists of the cluster's members that other members have signed. This node shows them to a member that does not yet know that
+//! this node belongs to the cluster.
 
 use std::collections::BTreeMap;
 

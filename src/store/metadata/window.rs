@@ -1,14 +1,15 @@
-//! This node's timer of the downgrade window.
+//! Stores this node's timer of the downgrade window: the time after an upgrade in which the cluster keeps its version.
 //!
-//! Each start stores the timer together with the count of starts. An older build raises the count without storing the timer, so a
-//! mismatch reveals that such a build has run.
+//! At each start, this build stores the timer together with the node's count of starts. An older build increments the count, but
+//! does not store the timer. So if the count beside the timer differs from the node's count, an older build has run.
 
 use aspen_model::{ClusterVersion, WindowTimer};
 
 use super::{Metadata, MetadataError, WINDOW};
 
 impl Metadata {
-    /// The stored time for which all members have supported the newest cluster version. It is zero if another build ran last.
+    /// The stored timer, which measures how long all members have supported the newest cluster version. It is reset to zero if
+    /// the last start on this directory used another build.
     pub fn window_timer(&self) -> WindowTimer {
         let known = self.lock();
         match &known.window {

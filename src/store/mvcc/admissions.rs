@@ -17,7 +17,7 @@ use super::table::Table;
 use super::tables::{TableWriter, Tables};
 use super::{encoding, read};
 
-// The first byte of a row's key. They must stay stable.
+// The first byte of a row's key, which says what kind of row it is. These bytes must stay stable.
 const TICKET: u8 = b't';
 const NODE: u8 = b'n';
 const FORMER: u8 = b'f';
@@ -41,7 +41,7 @@ impl IssuedTicket {
 /// A member that was removed. The row's key holds its public key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FormerMember {
-    /// The id that it had last.
+    /// The member's last node ID.
     pub(crate) node_id: NodeId,
     /// The index of the entry that removed it.
     pub(crate) removed_at: u64,
@@ -99,7 +99,7 @@ pub(crate) fn machine(tables: &Tables, public_key: &PublicKey) -> Result<Option<
 /// The key of the row with the cluster's version.
 pub(crate) const VERSION_KEY: &[u8] = &[VERSION];
 
-/// The cluster's version. It has no row before it was raised.
+/// The cluster's version. Its row does not exist until the version is first raised.
 pub(crate) fn cluster_version(tables: &Tables) -> Result<ClusterVersion, StateError> {
     Ok(read::header(tables, Table::Admissions, VERSION_KEY)?.unwrap_or(ClusterVersion::FIRST))
 }
@@ -119,10 +119,10 @@ pub(crate) fn tickets(tables: &Tables) -> Result<Vec<(Vec<u8>, IssuedTicket)>, S
     Ok(tickets)
 }
 
-/// The tickets with which nodes can still join, at a time in milliseconds of the Unix epoch.
+/// The join tickets with which nodes can still join at `now_ms`, in milliseconds since the Unix epoch.
 ///
-/// A node that has redeemed a ticket can complete its join after that is used up or has expired. Only a revocation stops it,
-/// so such a ticket counts too.
+/// This includes a used-up or expired ticket if a node has redeemed it and is not a member yet. That node can still complete its
+/// join, unless the ticket is revoked.
 pub(crate) fn outstanding(tables: &Tables, now_ms: u64) -> Result<Vec<OutstandingTicket>, StateError> {
     let joining = nodes(tables)?.into_iter().filter(|(_, node)| !node.is_member);
     let redeemed: Vec<SecretHash> = joining.filter_map(|(_, node)| node.ticket).collect();

@@ -15,10 +15,10 @@ use super::head;
 use super::table::Table;
 use super::tables::{RowBounds, TableWriter, Tables};
 
-/// Records that are kept. They usually take a megabyte, and at most fifteen.
+/// The most audit records that are kept. Together they usually take one megabyte, and at most fifteen megabytes.
 pub(crate) const RECORDS_MAX_COUNT: u64 = 10_000;
 
-// These keys must stay stable. A record's key consists of the prefix, its time and its ID.
+// The keys of the audit log's rows, which must stay stable. A record's key consists of `PREFIX`, the record's time and its ID.
 const COUNT: &[u8] = b"audit";
 const PREFIX: &[u8] = b"audit/";
 const RECORDS: RowBounds<'static> = (Bound::Included(PREFIX), Bound::Excluded(b"audit0"));

@@ -31,7 +31,7 @@ pub enum Access {
     Write,
 }
 
-/// Users and roles as they were after one request.
+/// A view of the users and roles at one point of the log. Later requests do not change it.
 #[derive(Clone)]
 pub struct AuthView(Tables);
 
@@ -88,7 +88,7 @@ impl AuthView {
         user.roles.iter().any(|role| role == ROOT)
     }
 
-    /// Whether a user has `access` to all keys of a range. Adjacent grants count together.
+    /// Whether a user has `access` to all keys of a range. Several adjacent grants may cover the range together.
     ///
     /// # Errors
     /// If the state is corrupt.
@@ -145,7 +145,7 @@ fn ranges_for(permissions: &[Permission], access: Access) -> impl Iterator<Item 
 /// Whether the `granted` ranges together cover all keys of `range`. An empty range counts as its first key
 /// alone, because it reveals no other keys.
 pub fn covers(granted: &[KeyRange], range: &KeyRange) -> bool {
-    // This also covers the empty key, so that it is refused as invalid and not as forbidden.
+    // A grant of all keys also covers the empty key. A request for the empty key is then refused as invalid, and not as forbidden.
     if granted.contains(&KeyRange::all()) {
         return true;
     }
@@ -202,7 +202,8 @@ pub(crate) fn role_key(name: &str) -> Vec<u8> {
     [&[ROLE], name.as_bytes()].concat()
 }
 
-/// The kind and the name in a row's key. Returns `None` for the row of the tokens' secret.
+/// Splits a row's key into the kind of row (user, role or client) and the name. Returns `None` for the row with the secret that
+/// authenticates tokens.
 pub(crate) fn name_in(key: &[u8]) -> Option<(AuthNoun, String)> {
     let (kind, name) = key.split_first()?;
     let what = match *kind {

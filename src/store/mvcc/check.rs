@@ -59,7 +59,7 @@ impl RowOrder {
         Ok(())
     }
 
-    /// Checks that the scan has seen as many rows as the table counts. The whole scan must have read these
+    /// Checks that the scan has seen as many rows as the table's recorded count. The whole scan must have read the same view,
     /// `tables`.
     pub(crate) fn ensure_all(&self, tables: &Tables) -> Result<(), StateError> {
         let (table, found) = (self.table, self.rows);
@@ -161,7 +161,7 @@ fn check_versions(table: Table, row: &[u8], live: KeyMeta) -> Result<(), StateEr
     Err(StateError::malformed(table, row, reason))
 }
 
-/// Checks that the row of a change is there, and that the change set the key or deleted it.
+/// Checks that the change `at` of `key` has a row, and that it is a put if `is_put` is true and a deletion otherwise.
 fn ensure_change(tables: &Tables, key: &[u8], at: ChangeId, is_put: bool) -> Result<(), StateError> {
     match read::change(tables, key, at)? {
         (live, _) if live.is_some() == is_put => Ok(()),
@@ -190,7 +190,7 @@ fn check_changed(tables: &Tables, head: &Head, key: &[u8], value: &[u8]) -> Resu
         }
     }
     match changed.previous {
-        // The predecessor of a compacted change may be purged.
+        // This change is compacted, so the row of the key's previous change may already be deleted.
         _ if at.revision <= compacted => Ok(()),
         Previous::None => Ok(()),
         Previous::Put(before) => ensure_change(tables, changed.key, before, true),

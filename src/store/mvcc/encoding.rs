@@ -34,7 +34,7 @@ pub fn encode_request(request: &Request) -> Result<Proposal, KvError> {
     encode_with(request, Trailer::default())
 }
 
-/// Encodes a request and its trailer for the log.
+/// Encodes a request for the log, followed by its trailer: the fields that members add, such as the leader's time.
 ///
 /// # Errors
 /// [`KvError::RequestTooLarge`].
@@ -76,7 +76,7 @@ pub fn decode_request(proposal: &Proposal) -> Result<LoggedRequest, DecodeReques
     Ok(LoggedRequest { request: request.0, trailer })
 }
 
-/// A change of one key: the revision, and the change's number inside it.
+/// Identifies one change of a key by its revision, and by its number among the changes of that revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct ChangeId {
     pub(crate) revision: Revision,
@@ -108,7 +108,8 @@ impl ChangeId {
     }
 }
 
-/// A value of at least this length has its length stored in its key's row too, so that measuring it need not read its page.
+/// The length from which a value counts as large. A large value's length is also stored in its key's row, so that a reader can
+/// learn the length without reading the page that holds the value.
 pub(crate) const LARGE_VALUE_MIN_BYTES: usize = if cfg!(test) { 16 } else { 2_048 };
 
 /// The row of a live key. The value is stored in the row of the key's last change.
@@ -142,8 +143,8 @@ struct StoredChangeHeader<'k> {
     previous: Previous,
 }
 
-/// What a change did to its key. The order of the variants must stay stable. Builds without compression read
-/// this as an `Option`, so they refuse a compressed value instead of serving its bytes.
+/// What a change did to its key. The order of the variants must stay stable. Older builds, which lack compression, decode this
+/// enum as an `Option`. They thus fail on the variant for a compressed value, instead of serving compressed bytes.
 #[derive(Serialize, Deserialize)]
 enum Effect {
     Deleted,
@@ -195,7 +196,7 @@ pub(crate) fn encode_checksummed<H: Serialize>(table: Table, key: &[u8], header:
     encode_checksummed_in(sealed, table, key, header, tail)
 }
 
-/// [`encode_checksummed`] in a buffer that is used again.
+/// Like [`encode_checksummed`], but reuses the buffer `sealed` instead of allocating one.
 pub(crate) fn encode_checksummed_in<H: Serialize>(
     mut sealed: Vec<u8>,
     table: Table,
@@ -232,7 +233,7 @@ pub(crate) fn verify<'a>(table: Table, key: &[u8], sealed: &'a [u8]) -> Result<&
     }
 }
 
-/// Verifies a row's checksum. Only the rows of the session order have none.
+/// Verifies a row's checksum. Rows of `Table::SessionOrder` always pass, because they are the only rows without a checksum.
 pub(crate) fn check_row(table: Table, key: &[u8], value: &[u8]) -> Result<(), StateError> {
     match table {
         Table::SessionOrder => Ok(()),

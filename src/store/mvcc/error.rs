@@ -69,11 +69,11 @@ pub enum StateError {
         /// The newest format that this build reads.
         known: u32,
     },
-    /// The rows may have to be read from the disk, for which the caller must not wait.
+    /// The read may need the disk, but the caller must not block.
     #[error("the rows are not in memory")]
     NotInMemory,
-    /// A large write's changes cannot be written to a temporary file, so the write must be applied again in
-    /// memory.
+    /// A write is too large to keep its changes in memory as usual, and moving them to a temporary file has failed. The write
+    /// must be applied again, entirely in memory.
     #[error("a large write cannot use a temporary file: {0}")]
     NotSpilled(std::io::Error),
     /// The cluster logs requests that this build does not know.
@@ -102,7 +102,8 @@ impl StateError {
         matches!(self, Self::Database(error) if is_io_failure(error))
     }
 
-    /// Replaces redb's `PreviousIo` by the original error of `file`. Other errors are returned unchanged.
+    /// Replaces redb's `PreviousIo`, which says only that an earlier I/O operation failed, by the error of that operation on
+    /// `file`. Other errors are returned unchanged.
     pub(crate) fn with_cause(self, file: &ChecksummedFile) -> Self {
         match self {
             Self::Database(error) => Self::Database(Box::new(file.cause_of(*error))),

@@ -1,7 +1,7 @@
-//! The single rows in [`Table::Meta`]: revisions, session counters, the log position and restores.
+//! The rows of [`Table::Meta`] that exist only once: revisions, session counters, the log position and restores.
 //!
-//! The head is read once before a batch of requests and written once after it. How entries are batched leaves
-//! no trace in the tables.
+//! The revisions and counters share one row, the head. It is read once before a batch of requests is applied, and written once
+//! afterwards. The tables' content does not depend on how entries are divided into batches.
 
 use aspen_model::{BackupTotals, KvError, NodeId, RestoreId, RestoreReport, Revision};
 use bytes::Bytes;
@@ -60,12 +60,13 @@ pub(crate) struct SessionTotals {
     pub(crate) count: u64,
     /// The total length of the sessions' encoded replies.
     pub(crate) reply_bytes: u64,
-    /// Sessions that began before this revision may have been evicted, so an unknown session with an earlier `since` is refused.
+    /// Sessions that began before this revision may have been evicted. A write of an unknown session is therefore refused if its
+    /// `since`, a revision that the client saw before it first sent the write, is below this revision.
     pub(crate) forgotten: Revision,
     /// The next value of the counter that orders sessions by their last use.
     pub(crate) next_stamp: u64,
-    /// A lower bound of all sessions' stamps. The search for the oldest session begins here, and so skips
-    /// removed rows.
+    /// A lower bound of all sessions' stamps, the numbers that order them by last use. The search for the least recently used
+    /// session begins here, and so skips removed rows.
     pub(crate) first_stamp: u64,
 }
 
@@ -126,15 +127,16 @@ pub(crate) struct Restored {
     pub(crate) revision: Revision,
 }
 
-/// How the restore in progress treats revisions and authentication. Its leases, users, roles and clients are staged in other rows.
+/// The options and progress of the current restore that concern revisions and authentication. The restored leases, users, roles
+/// and clients wait in other rows until the restore commits.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StagedCatalog {
-    /// Present if restored keys are to keep their revisions: the store's revision when that was decided. The restore's commit is refused if
-    /// the store's revision has changed since.
+    /// Set if the restored keys are to keep the revisions that they have in the backup. It holds this store's revision at the
+    /// time of that decision. If the store's revision has changed since then, the restore's commit is refused.
     pub(crate) keeps_after: Option<Revision>,
     /// Whether any restored key could not keep the `mod_revision` that it has in the backup.
     pub(crate) has_renumbered: bool,
-    /// The key for tokens; empty unless authentication is to be enabled.
+    /// The secret that authenticates tokens. It is empty unless the restore is to enable authentication.
     pub(crate) token_key: Bytes,
 }
 
@@ -144,7 +146,7 @@ pub(crate) struct RestoredCatalog {
     pub(crate) id: RestoreId,
     /// The reply to its commit.
     pub(crate) report: RestoreReport,
-    /// Present if the restore was to keep the source's revisions.
+    /// The progress of the import. It is set only if the restore was to keep the revisions of the store that the keys came from.
     pub(crate) import: Option<Import>,
 }
 
@@ -153,7 +155,7 @@ pub(crate) struct RestoredCatalog {
 pub(crate) struct Import {
     /// The revision of the restore's commit. The history lacks any deletions that the source store made in that revision.
     pub(crate) committed_at: Revision,
-    /// The number of applied requests with the source store's later changes.
+    /// How many requests have been applied that copy the source store's later changes.
     pub(crate) steps: u64,
     /// The last imported revision of the source store, or `None` once this store's revision numbers have diverged from the source's.
     pub(crate) kept_up_to: Option<Revision>,
@@ -178,7 +180,7 @@ pub(crate) fn store_restored_catalog(tables: &mut TableWriter, restored: &Restor
     store(tables, RESTORED_CATALOG, &Some(restored));
 }
 
-/// Whether a revision is one at which another store's keys were imported, so that its changes are not all known.
+/// Whether an import of another store's keys was committed at `revision`. If so, the history may lack some changes of that revision.
 pub(crate) fn is_imported_at(tables: &Tables, revision: Revision) -> Result<bool, StateError> {
     let import = load_restored_catalog(tables)?.and_then(|restored| restored.import);
     Ok(import.is_some_and(|import| import.committed_at == revision))
@@ -217,12 +219,13 @@ pub(crate) fn store_applied(tables: &mut TableWriter, applied: LogId) {
     store(tables, APPLIED, &Some(applied));
 }
 
-/// The change up to which the history is purged: the rows that it and all earlier changes have superseded are deleted.
+/// The change up to which compacted history is deleted. Every old version that this change or an earlier one has overwritten is
+/// gone from the tables.
 pub(crate) fn load_purged(tables: &Tables) -> Result<Option<ChangeId>, StateError> {
     load(tables, PURGED)
 }
 
-/// Records the change up to which superseded rows of the history are deleted.
+/// Records how far compacted history is deleted: every old version that the change `purged` or an earlier one has overwritten is gone.
 pub(crate) fn store_purged(tables: &mut TableWriter, purged: ChangeId) {
     store(tables, PURGED, &Some(purged));
 }

@@ -18,7 +18,7 @@ use super::{auth, read};
 pub(crate) struct Lease {
     /// Its time to live.
     pub(crate) ttl_s: u64,
-    /// Whether the lease was revoked, and further requests are deleting the rest of its keys.
+    /// Whether the lease was revoked but still has keys, which further requests are deleting.
     pub(crate) is_ending: bool,
 }
 
@@ -33,7 +33,7 @@ pub(crate) fn lease_id(key: &[u8]) -> Result<i64, StateError> {
     Ok(i64::from_be_bytes(key.try_into().map_err(|_| malformed())?))
 }
 
-/// A lease; none if it does not exist, and for the id 0.
+/// The lease with this ID. Returns `None` if it does not exist, or if the ID is 0.
 pub(crate) fn lease(tables: &Tables, id: u64) -> Result<Option<Lease>, StateError> {
     if id == 0 {
         return Ok(None);
@@ -65,7 +65,8 @@ pub(crate) fn visit_keys_of_lease(
     Ok(false)
 }
 
-/// Splits the key space at the starts and ends of `ranges`, and returns the lease's first key in each part.
+/// Returns a sample of a lease's keys. The starts and ends of `ranges` divide the key space into intervals, and the sample has
+/// the lease's first key in each interval.
 pub(crate) fn sample_lease(tables: &Tables, id: u64, ranges: &[KeyRange]) -> Result<Vec<Bytes>, StateError> {
     let spans = ranges.iter().map(auth::span);
     let borders: BTreeSet<Bytes> = spans.flat_map(|(start, end)| end.into_iter().chain([start])).collect();

@@ -1,10 +1,10 @@
-//! The lineage, which distinguishes two histories whose entries have the same log IDs. It is stored in the
-//! table `meta` (ADR 0064).
+//! A running hash of the log, called the lineage. It distinguishes two histories whose entries have the same log IDs, and is
+//! stored in the table `meta` (ADR 0064).
 //!
-//! A leader that was rolled back can write other entries under IDs that it has used before. So the state keeps a running hash
-//! of all entries. It is a sum, so the hash at any index follows from the entries between that index and the state. For
-//! purged entries, the state keeps anchors: the hash at the first entry of each leader, and at that leader's first request,
-//! which carries a random number.
+//! A leader whose disk was rolled back can write different entries under log IDs that it has used before. To detect that, the
+//! state keeps a running hash of all applied entries. The hash is a sum over the entries, so its value at another index can be
+//! computed by adding or subtracting the entries in between. That is impossible for purged entries, so the state also keeps
+//! anchors. An anchor is the hash at a leader's first entry, or at that leader's first request, which carries a random number.
 //!
 //! ```text
 //! "lineage"   Lineage { hash: 0x91c4.., anchor: (T3-N1.42, 0x07be..), has_request: true }
@@ -68,7 +68,8 @@ fn hash_of(LogId { leader_id, index }: LogId, checksum: u32) -> u64 {
     words.into_iter().fold(0, |hash, word| mix(hash ^ word))
 }
 
-/// One step of SplitMix64. Without it, two changes of a sum of checksums could cancel each other.
+/// Scrambles a word with one step of SplitMix64. The running hash is a sum, and in a sum of plain checksums the differences of
+/// two entries could cancel out.
 fn mix(word: u64) -> u64 {
     let word = word.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let word = (word ^ (word >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -81,13 +82,13 @@ fn mix(word: u64) -> u64 {
 pub(crate) struct Lineage {
     pub(crate) hash: u64,
     pub(crate) anchor: Anchor,
-    /// Whether the leader of the anchor has logged a request.
+    /// Whether the leader that wrote the entry `anchor` has logged a request yet.
     has_request: bool,
 }
 
 impl Lineage {
-    /// Starts the running hash at this entry. Only its ID is hashed, because the state knows nothing else about an entry that an earlier
-    /// release of Aspen applied.
+    /// Starts the running hash at the entry `log_id`. Only the ID is hashed, not the content: if an earlier release of Aspen
+    /// applied the entry, the state knows only its ID.
     pub(crate) fn begin(log_id: LogId) -> Self {
         let hash = hash_of(log_id, 0);
         Self { hash, anchor: Anchor { log_id, hash }, has_request: false }
@@ -107,8 +108,8 @@ impl Lineage {
         head::load(tables, LINEAGE)
     }
 
-    /// Stores the lineage. `None` is stored as a removal, which caches the absence in memory, so that the
-    /// next batch need not read the disk.
+    /// Stores the running hash. For `None`, the row is removed. That records its absence in memory, so the next batch need not
+    /// look for the row on disk.
     pub(crate) fn store(lineage: Option<Self>, tables: &mut TableWriter) {
         match lineage {
             Some(_) => tables.put_header(Table::Meta, LINEAGE, &lineage),

@@ -27,13 +27,14 @@ use super::head::{Head, Revisions};
 use super::read::{self, ValueRow};
 use super::tables::Tables;
 
-/// Keys and changes that one step goes through. It takes a few milliseconds if they are cached, and seconds on a slow disk.
+/// The most rows (keys and their past changes) that one step of a range read scans. That takes a few milliseconds if they are
+/// cached, and seconds on a slow disk.
 pub(crate) const STEP_MAX_ROWS: usize = 8_192;
 
 /// The view of the state that one step of a range read uses.
 pub(crate) struct Source<'t> {
     pub(crate) tables: &'t Tables,
-    /// The first change that the tables do not hold.
+    /// The position just after the last change in `tables`.
     pub(crate) next: ChangeId,
     pub(crate) compacted: Revision,
     pub(crate) censuses: Option<&'t Censuses>,
@@ -44,7 +45,8 @@ impl<'t> Source<'t> {
         Self { tables, next: ChangeId::after(revisions.current), compacted: revisions.compacted, censuses }
     }
 
-    /// The point of the history that a request reads: after the revision that it names, or else the newest.
+    /// The position in the history at which a request reads: just after the revision that it names, or after the newest change
+    /// if it names none.
     pub(crate) fn point_of(&self, request: &RangeRequest) -> Result<ChangeId, KvError> {
         let (current, compacted) = (Revision(self.next.revision.0 - 1), self.compacted);
         let Some(requested) = request.at_revision() else { return Ok(self.next) };
@@ -52,7 +54,8 @@ impl<'t> Source<'t> {
     }
 }
 
-/// The bytes that one step of a range read may still return, and the rows that it may still scan. A request's ranges share it.
+/// The remaining budget of one step of a range read: the bytes that it may return, and the rows that it may scan. All ranges of
+/// a request share one budget.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Allowance {
     /// The bytes of keys and values that may still be returned, as [`read::cost`] counts them.
@@ -66,7 +69,7 @@ pub struct Listing {
     request: RangeRequest,
     before: ChangeId,
     phase: Phase,
-    /// Keys that the limit still allows.
+    /// How many more keys the request's limit allows.
     keys_left: usize,
     /// Whether the keys beyond the limit are counted.
     counts_all: bool,
@@ -89,12 +92,12 @@ enum Phase {
     Keys(Scan),
     Sorted(Box<Sort>),
     Counting(Count),
-    /// Another node reads the range, and this listing only shows its progress.
+    /// Another node reads the range for this node. This listing reads nothing, and only reflects that node's progress.
     Mirrored,
     Done,
 }
 
-/// How far a listing has come, for the node on whose behalf it is read. It is sent, so it must stay stable.
+/// The progress of a range read that one node runs on behalf of another. It is sent to that other node, so it must stay stable.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct ListingProgress {
     is_done: bool,
@@ -128,13 +131,15 @@ impl Listing {
         }
     }
 
-    /// Lists one page of Aspen's own API, which has a count only if it is the last one.
+    /// Prepares to list one page of keys for Aspen's own API, as opposed to etcd's. Keys beyond the page are not counted, so
+    /// only the last page has a count.
     pub(crate) fn page(request: RangeRequest, before: ChangeId) -> Self {
         let listing = Self::new(request, before);
         Self { keys_left: listing.keys_left.min(limits::RANGE_MAX_KEYS), counts_all: false, ..listing }
     }
 
-    /// The same listing from its start. It holds no slice of the request that it came from, which may be large.
+    /// Returns a listing of the same range that begins again at the first key. The range's bounds are copied, so that the new
+    /// listing does not keep the original request, which may be large, in memory.
     pub(crate) fn restarted(&self) -> Self {
         let [key, range_end] =
             [&self.request.key, &self.request.range_end].map(|key| Bytes::copy_from_slice(key));
@@ -143,7 +148,7 @@ impl Listing {
         Self { needs_bytes: self.needs_bytes, ..restarted(request, self.before) }
     }
 
-    /// A listing that only shows the progress of one on another node. It has no steps of its own.
+    /// Builds a listing that reflects the `progress` of a range read on another node. It reads no keys itself.
     pub fn mirror(progress: ListingProgress) -> Self {
         let ListingProgress { is_done, more, count, needs_bytes, measured_bytes } = progress;
         Self {
@@ -191,7 +196,7 @@ impl Listing {
         self.needs_bytes
     }
 
-    /// Whether a sort cannot continue before [`Self::grant_sort_memory`].
+    /// Whether the request sorts its keys, and the sort is paused until [`Self::grant_sort_memory`] gives it more memory.
     pub fn needs_sort_memory(&self) -> bool {
         matches!(&self.phase, Phase::Sorted(sort) if sort.needs_memory())
     }
@@ -203,12 +208,14 @@ impl Listing {
         }
     }
 
-    /// Makes all further steps measure their keys instead of returning them. Most large values are not read for that.
+    /// Makes all further steps add up the size of their keys and values, instead of returning them. Most large values can be
+    /// measured without being read.
     pub fn begin_measuring(&mut self) {
         self.measured_bytes = Some(0);
     }
 
-    /// The length of the measured `KeyValue`s as a repeated protobuf field whose number is below 16.
+    /// The bytes that the keys and values measured so far would take when encoded as a repeated protobuf field of `KeyValue`s.
+    /// The field's number must be below 16.
     pub fn measured_bytes(&self) -> usize {
         self.measured_bytes.unwrap_or(0)
     }
@@ -304,7 +311,7 @@ impl Listing {
         })
     }
 
-    /// Like [`Self::list`], for a request with another sort order.
+    /// Like [`Self::list`], but for a request that asks for an order other than ascending by key.
     fn list_sorted(
         &mut self,
         mut sort: Box<Sort>,
@@ -398,7 +405,7 @@ impl Listing {
     }
 }
 
-/// Whether a key's revisions are within the bounds of a request.
+/// Whether a key passes the request's filters on its creation and modification revisions.
 pub(crate) fn is_within(request: &RangeRequest, live: &KeyMeta) -> bool {
     let is_within = |revision: Revision, min: i64, max: i64| {
         let revision = i64::from(revision);

@@ -1,7 +1,7 @@
-//! A request with the fields that only the log has.
+//! A request together with the extra fields that members add when they log it, such as the leader's time.
 //!
-//! Programs that use the client library construct [`Request`], so a new field there would break them. These
-//! fields are encoded after the request instead, under numbers that it reserves.
+//! Programs that use the client library construct [`Request`], so adding a field to that struct would break them. The extra
+//! fields are therefore encoded after the request, under protobuf field numbers that `Request` reserves.
 
 use aspen_model::{ClusterVersion, Request};
 use prost::Message;
@@ -9,20 +9,21 @@ use prost::Message;
 /// The numbers of the fields of [`Trailer`].
 pub(super) const TRAILER_FIELDS: [u32; 3] = [32, 33, 34];
 
-/// What members add to a request. It is on disk, and must stay stable.
+/// The fields that members append to a request in the log. They are stored on disk, and must stay stable.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct Trailer {
-    /// The second in which the leader proposed the request, in milliseconds since 1970. New revisions get this time until a request carries
-    /// a later one. Only the leader sets it, on the first requests of each second.
+    /// When the leader proposed the request, in milliseconds since 1970 and with a precision of one second. New revisions get
+    /// this time until a request carries a later one. Only the leader sets this field, and only on the first requests of each
+    /// second.
     #[prost(uint64, tag = "32")]
     pub proposed_at_ms: u64,
     /// The request's encoded length before compression, or zero if no value is compressed. If it is not zero, each non-empty value to write
     /// begins with a tag that says whether it is compressed. Only the member that accepts the request sets it.
     #[prost(uint64, tag = "33")]
     pub original_bytes: u64,
-    /// A random number that the leader sets together with `proposed_at_ms`, from cluster version 5 on. It
-    /// makes the first request of a leader differ from that of a rolled-back leader with the same term
-    /// (`lineage.rs`).
+    /// A random number that the leader sets together with `proposed_at_ms`, from cluster version 5 on. A leader whose disk was
+    /// rolled back may use the same term again. This number makes its first request differ from the one that it logged before,
+    /// so the two histories get different hashes (`lineage.rs`).
     #[prost(fixed64, tag = "34")]
     pub salt: u64,
 }
@@ -37,7 +38,7 @@ pub struct LoggedRequest {
 }
 
 impl LoggedRequest {
-    /// The version that the cluster must have before this may be in its log.
+    /// The lowest cluster version at which this request may be logged.
     pub fn needs(&self) -> ClusterVersion {
         match self.trailer {
             Trailer { proposed_at_ms: 0, original_bytes: 0, salt: 0 } => self.request.needs(),

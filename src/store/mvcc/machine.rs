@@ -1,11 +1,11 @@
-//! What the cluster knows about a machine beyond the life of one node ID.
+//! What the cluster remembers about a machine, even after its node ID was removed or replaced.
 
 use aspen_model::{Admission, MachineRecord, MachineRecords, NodeId, PublicKey, admission};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// The machine of a member or of a former member, by its key. It is stored, and must stay stable. No cluster below version 4
-/// has such a row.
+/// The record of a current or former member's machine, which is identified by its public key. It is stored, and must stay
+/// stable. Clusters below version 4 have no such rows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Machine {
     /// The machine's node ID when this row was recorded.
@@ -18,8 +18,8 @@ pub struct Machine {
     /// Whether the leader has removed `node_id` automatically, or has begun to. The machine may then rejoin with its public key, which is
     /// refused after any other removal.
     pub is_released: bool,
-    /// Present if the machine has asked for its removal, in order to return under a new ID. True if it
-    /// returns as a voter.
+    /// Set if the machine has asked to be removed, so that it can rejoin under a new node ID. It is `Some(true)` if the machine
+    /// is to rejoin as a voter.
     pub returns_to_vote: Option<bool>,
     /// The times of the machine's recent healings (removals to return under a new ID), the oldest first, in milliseconds since 1970 by the
     /// leader's clock.
@@ -27,7 +27,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// The request that records machines.
+    /// Builds the request that stores these records of machines in the replicated state.
     pub fn record(machines: Vec<(PublicKey, Self)>) -> Admission {
         let record = |(key, machine): (PublicKey, Self)| {
             let Self { node_id: NodeId(node_id), name, entry, is_released, returns_to_vote, healed_at_ms } =
@@ -47,7 +47,7 @@ impl Machine {
         (PublicKey::of_message(&public_key), machine)
     }
 
-    /// Whether the leader has removed this node ID by itself, or has begun to.
+    /// Whether `node_id` is this machine's ID, and the leader has removed it automatically or has begun to.
     pub fn has_released(&self, node_id: NodeId) -> bool {
         self.is_released && self.node_id == node_id
     }

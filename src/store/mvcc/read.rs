@@ -1,7 +1,7 @@
-//! Reads the rows of single keys and changes.
+//! Reads the rows of single keys and of single changes.
 //!
-//! A key's row says by which change it was set, and the change's row has its value. [`super::listing`] builds the reads
-//! of ranges and of older revisions on these.
+//! A key's row names the change that last set the key, and that change's row holds the value. [`super::listing`] uses these
+//! functions to read ranges and older revisions.
 
 use std::cell::OnceCell;
 
@@ -15,8 +15,8 @@ use super::table::Table;
 use super::tables::{Slice, Tables};
 use super::value::{StoredValue, open_change, original_row_bytes};
 
-/// The most bytes that decompression may add to a value in an async task. A larger value is expanded on a
-/// blocking thread, because a short transaction can compare it thousands of times.
+/// The most bytes by which a compressed value may grow if it is decompressed in an async task. A value that grows more is
+/// decompressed on a blocking thread, because even a short transaction can compare it thousands of times.
 const GROWTH_IN_TASK_MAX_BYTES: usize = 16 * 1024;
 
 /// Verifies a row and decodes its header. Returns `None` if the row does not exist.
@@ -50,7 +50,7 @@ pub(crate) fn stored_value_length(
     Ok(length.filter(|_| newest == *live))
 }
 
-/// Verifies a key's row. Returns it with the length of the value, if it has that.
+/// Verifies and decodes a key's row. Returns the key's metadata, and the value's length if the row records it.
 pub(crate) fn open_key_row(key: &[u8], sealed: &[u8]) -> Result<(KeyMeta, Option<usize>), StateError> {
     let (live, length) = encoding::verify_and_decode(Table::Keys, key, sealed)?;
     Ok((live, if length.is_empty() { None } else { Some(encoding::open(Table::Keys, key, length)?.0) }))
@@ -59,7 +59,7 @@ pub(crate) fn open_key_row(key: &[u8], sealed: &[u8]) -> Result<(KeyMeta, Option
 /// The row that holds a value. Its length is known before it is verified and copied.
 pub(crate) struct ValueRow {
     sealed: Slice,
-    /// The result of [`Self::bytes`], which has to decode the row's header.
+    /// Caches the result of [`Self::bytes`], because computing it decodes the row's header.
     original_bytes: OnceCell<usize>,
 }
 
@@ -78,7 +78,7 @@ impl ValueRow {
         Ok(row)
     }
 
-    /// [`Self::find`] with the buffer of [`Tables::get_in`].
+    /// Like [`Self::find`], but with a reusable `buffer` for joining a row that is stored in two parts; see [`Tables::get_in`].
     pub(crate) fn find_in(
         buffer: &mut BytesMut,
         tables: &Tables,

@@ -1,8 +1,9 @@
-//! Records that the leader has removed a member automatically. These records are for cluster versions without
-//! rows for machines.
+//! Records that the leader has removed a member automatically. These records are used below cluster version 4, where machines
+//! have no rows of their own.
 //!
-//! A record is stored as a join ticket with no uses, which all versions of Aspen apply alike, and which none
-//! lists or redeems. In place of a secret's hash it has these bytes, to which no known secret hashes:
+//! A record is stored as a join ticket with no uses left. All versions of Aspen apply such a ticket alike, and none lists or
+//! redeems it. A real ticket is identified by the hash of its secret. A record has these bytes in place of that hash, and no
+//! known secret hashes to them:
 //!
 //! ```text
 //! 00 00 00 00 00 00 00 03   the node ID. These bytes are the ticket's ID, so one revocation ends all its records
@@ -25,11 +26,13 @@ use super::tables::Tables;
 
 const TAG: &[u8; 7] = b"release";
 
-/// How long an automatic removal is remembered, so that the machine may rejoin with its key. It covers the repair of a
-/// disk, and several downgrade windows.
+/// How long the cluster remembers an automatic removal, during which the machine may rejoin with its old key. It is long enough
+/// for a disk to be repaired, and for several downgrade windows (the time after an upgrade in which the cluster keeps its
+/// version).
 const RELEASE_KEPT_MS: u64 = 30 * 24 * 60 * 60 * 1_000;
 
-/// The most automatic removals that are kept. A machine that loses its key at each boot must not use up the cluster's tickets.
+/// The most records of automatic removals that are kept. Each is stored as a join ticket. Without this limit, a machine that
+/// loses its key at each boot would use up the tickets that the cluster can hold.
 pub const RELEASES_MAX_COUNT: usize = 256;
 
 /// The record that the leader has removed a node ID automatically. The machine may rejoin with the same public key.
@@ -123,7 +126,7 @@ pub(crate) fn machine(
     Ok(admissions::machine(tables, key)?.or_else(|| last().map(AutomaticRemoval::machine)))
 }
 
-/// The machines of members and former members whose last ID the leader has removed by itself, or has begun to.
+/// The machines of current and former members whose last node ID the leader has removed automatically, or has begun to remove.
 pub(crate) fn released_machines(tables: &Tables, now_ms: u64) -> Result<Vec<Machine>, StateError> {
     let releases = all(tables, now_ms)?;
     let former = admissions::former_members(tables)?.into_iter().map(|(key, former)| (former.node_id, key));

@@ -5,7 +5,7 @@ use aspen_model::{Reply, Revision};
 use serde::Deserialize;
 use serde::Serialize;
 
-/// Header of a session, in front of its last reply.
+/// The start of a session's row. The reply to the session's last write follows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SessionRow {
     /// The sequence number of the session's last applied write.

@@ -19,15 +19,15 @@ pub enum Table {
     SessionOrder = 4,
     /// Leases: id -> time to live. Rows live until the lease has ended and all of its keys are deleted.
     Leases = 5,
-    /// Single values, such as the head: name -> value. Rows live as long as the state. The audit log and the
-    /// times of revisions are kept here too.
+    /// Miscellaneous single values, such as the current revision and counters: name -> value. Rows live as long as the state.
+    /// The audit log and the times of revisions are kept here too.
     Meta = 6,
     /// The rows of a restore in progress that will replace [`Self::Keys`].
     StagedKeys = 7,
     /// The rows of a restore in progress that will replace [`Self::Changes`].
     StagedChanges = 8,
-    /// Who may join the cluster: tickets until they are forgotten, nodes until they are removed, and then
-    /// their keys until they are members again.
+    /// Who may join the cluster. A join ticket has a row until it is forgotten, and an admitted node until it is removed. A
+    /// removed node's public key then has a row until it is a member again.
     Admissions = 9,
     /// Keys by lease: id and key -> nothing. One row for each live key that is attached to a lease.
     LeaseKeys = 10,
@@ -61,8 +61,8 @@ impl Table {
         Self::Auth,
     ];
 
-    /// The table that the checksums of this table's rows cover. For a staging table, that is the table which
-    /// it will replace.
+    /// The table whose number goes into the checksums of this table's rows. That is normally this table. A restore's staging
+    /// table uses the table that it will replace.
     pub(crate) const fn sealed_for(self) -> Self {
         match self {
             Self::StagedKeys => Self::Keys,

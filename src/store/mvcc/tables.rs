@@ -1,8 +1,9 @@
-//! The ordered byte tables that the state consists of.
+//! The tables of the state, each a sorted map from byte keys to byte values.
 //!
-//! What requests change is kept in memory at first, in layers above the tables on disk. From time to time all changes up
-//! to one request are written to disk, in one transaction. A reader has a view: the tables as they were after one
-//! request, whatever is written meanwhile. A request that changes too much for memory puts the rest into a file (`spill`).
+//! Requests first write their changes to memory, into layers that lie above the tables on disk. From time to time a checkpoint
+//! writes all changes up to some request to disk, in one transaction. A reader holds a view, which shows the tables as they were
+//! after one request, whatever is written later. If a request's changes are too large for memory, the excess goes into a
+//! temporary file (`spill`).
 //!
 //! # Invariants
 //! - No reader holds a lock while it waits for the disk, and a scan holds one only while it copies a few dozen rows.
@@ -80,23 +81,25 @@ impl Deref for Slice {
 /// A view of the tables as they were after one request. Clones are the same view.
 #[derive(Clone)]
 pub(crate) struct Tables {
-    /// The number of the last write that is seen. Writes are counted from the opening of the store.
+    /// The number of the last write that this view sees. Writes are numbered from when the store was opened.
     at: u64,
     /// The layers in memory, the newest first.
     layers: Arc<[StackedLayer]>,
     disk: OnDisk,
 }
 
-/// A layer of changed rows in memory, and how its tables map to those of the older layers and the disk.
+/// One layer of changed rows in memory, above the older layers and the disk. It also records in which table a read continues
+/// below the layer, because a restore can replace one table by another.
 #[derive(Clone)]
 pub(crate) struct StackedLayer {
     layer: Arc<Layer>,
-    /// The changes of the layer's first write that were moved to a temporary file.
+    /// The changes that were moved to a temporary file because they were too large for memory. They all belong to this layer's
+    /// first write.
     spilled: Option<Spilled>,
     below: Below,
     /// Whether a checkpoint has written the layer, which is then only a read cache.
     is_saved: bool,
-    /// Whether one batch has filled the layer far beyond the usual size.
+    /// Whether a single batch of log entries has made this layer far larger than usual.
     is_oversized: bool,
 }
 
@@ -122,8 +125,8 @@ impl StackedLayer {
     }
 }
 
-/// For each table, the table in which a read continues below a layer. That is the same table, unless a
-/// restore has replaced it by a staging table or emptied it (`None`).
+/// For each table, the table to read in the older layers and on disk if a row is not in this layer. That is normally the same
+/// table. After a restore it may be the staging table that has replaced this table, or `None` if the table was emptied.
 type Below = [Option<Table>; Table::COUNT];
 
 const SAME_BELOW: Below = {
@@ -136,12 +139,12 @@ const SAME_BELOW: Below = {
     below
 };
 
-/// The tables below all layers.
+/// A view's access to the tables on disk, which lie below all layers in memory.
 #[derive(Clone)]
 enum OnDisk {
     /// All rows are in the layers.
     Nothing,
-    /// The reader must not wait for the disk.
+    /// Tables exist on disk, but this view may not read them, because its reader must not block.
     OutOfReach,
     There(Arc<DiskTables>),
 }
@@ -162,13 +165,14 @@ impl Tables {
         Self { at: self.at, layers: self.layers.clone(), disk }
     }
 
-    /// The same view without the layer that is only a read cache.
+    /// The same view without the layer that a checkpoint has already written to disk, and that stays in memory only as a read cache.
     pub(crate) fn without_cache(self) -> Self {
         let layers = self.layers.iter().filter(|stacked| !stacked.is_saved).cloned().collect();
         Self { layers, ..self }
     }
 
-    /// The address and the size of each layer and each cache of a temporary file that this view keeps alive. Views can share them.
+    /// The memory that this view keeps alive, as an address and a size for each layer and for the cache of each temporary file.
+    /// Several views can share an allocation, and then report the same address.
     pub(crate) fn allocations(&self) -> impl Iterator<Item = (usize, usize)> {
         let layers =
             self.layers.iter().map(|stacked| (Arc::as_ptr(&stacked.layer).addr(), stacked.layer.bytes()));
@@ -181,7 +185,7 @@ impl Tables {
         !matches!(self.disk, OnDisk::OutOfReach)
     }
 
-    /// The tables in a large write's temporary file. It fails if the caller must not wait for the disk.
+    /// Returns the tables in the temporary file that holds a large write's changes. Fails if this view must not wait for the disk.
     fn reach<'s>(&self, spilled: &'s Spilled) -> Result<&'s DiskTables, StateError> {
         if self.has_disk() { Ok(&spilled.tables) } else { Err(StateError::NotInMemory) }
     }

@@ -1,7 +1,8 @@
-//! The times of revisions, in the table `meta`: a row for each second in which a key changed.
+//! Records when each revision was made. The table `meta` has a row for each second in which a key changed.
 //!
-//! The leader's time comes with some requests, and holds for all revisions until the next one comes. With revisions 2 to 4
-//! in second 7, and those from 5 on in second 9, the rows are:
+//! Some requests carry the leader's time. That time applies to all revisions until a request carries a later one. A run of
+//! revisions with the same time is called a span. If revisions 2 to 4 were made in second 7, and those from 5 on in second 9,
+//! the rows are:
 //!
 //! ```text
 //! "times"                           Newest { first: 5, time_ms: 9000, .. }
@@ -28,10 +29,12 @@ use super::head::{self, Head, Revisions};
 use super::table::Table;
 use super::tables::{TableWriter, Tables};
 
-/// How far a recorded time may be ahead of the clock before either counts as wrong. Leaders' clocks may differ by a second or two.
+/// If a recorded time is further than this ahead of the clock, either that time or the clock is considered wrong. Some tolerance
+/// is needed, because leaders' clocks may differ by a second or two.
 const AHEAD_MAX_MS: u64 = 60_000;
 
-// These keys must stay stable. A span's key consists of the prefix and the span's last revision.
+// The keys of the rows with times, which must stay stable. `NEWEST` holds the newest run of revisions with the same time. The
+// key of each earlier run consists of `PREFIX` and the run's last revision.
 const NEWEST: &[u8] = b"times";
 const PREFIX: &[u8] = b"times/";
 const END: &[u8] = b"times0";
@@ -48,18 +51,19 @@ struct Newest {
     clock_ms: u64,
     /// The first revision with a time.
     timed_from: Revision,
-    /// The revisions before `timed_from` were made in this second at the latest.
+    /// The time at which recording began. Revisions before `timed_from` have no recorded time, but were made no later than this
+    /// second.
     timed_since_ms: u64,
     repeated: Option<Repeated>,
 }
 
-/// A period that occurs twice, because the clock was set back. A time in it has no certain revision, even
-/// after the clock has caught up.
+/// A period of time that occurs twice, because the leader's clock was set back. A time in this period cannot be mapped to a
+/// single revision, even after the clock has caught up.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Repeated {
     from_ms: u64,
     to_ms: u64,
-    /// A revision with the time `to_ms`. The period stops mattering when that is compacted.
+    /// A revision whose recorded time is `to_ms`. Once this revision is compacted, the repeated period no longer matters.
     until: Revision,
 }
 
@@ -68,8 +72,9 @@ impl Newest {
         head::load(tables, NEWEST)
     }
 
-    /// Whether this span's time is far ahead of the clock, and no readable revision has an earlier recorded time. Recording then restarts
-    /// from the clock: times never decrease, so a clock that was once years ahead would otherwise freeze them for years.
+    /// Whether to discard this span and restart recording from the leader's clock. That is so if the span's time is far ahead of
+    /// the clock, and no readable revision has an earlier recorded time. Recorded times never decrease, so without a restart, a
+    /// clock that was once years ahead would freeze them for years.
     fn is_obsolete(&self, Revisions { current, compacted }: Revisions, clock_ms: u64) -> bool {
         let is_unused = self.timed_from > current || self.first.min(current) <= compacted;
         is_unused && is_far_ahead(self.time_ms, clock_ms)
@@ -84,7 +89,7 @@ fn span_key(last: Revision) -> Vec<u8> {
     [PREFIX, &last.0.to_be_bytes()].concat()
 }
 
-/// Gives the leader's time to the revisions that follow.
+/// Records the leader's time `clock_ms` as the time of the revisions that follow.
 pub(crate) fn advance(
     tables: &mut TableWriter,
     revisions: Revisions,
@@ -112,8 +117,8 @@ pub(crate) fn advance(
         // The newest span has no revision yet, so its time, which is far ahead of the clock, can still be lowered.
         newest.time_ms = clock_ms.max(newest.previous_ms);
     }
-    // A clock that is earlier than all recorded times, as on a machine without a battery, does not make them
-    // ambiguous.
+    // If the clock was set back, record the period that now occurs twice. The exception is a clock that is earlier than all
+    // recorded times, as on a machine without a clock battery: it does not make those times ambiguous.
     if is_far_ahead(newest.time_ms, clock_ms) && clock_ms >= newest.timed_since_ms {
         let earlier = newest.repeated.filter(|earlier| earlier.until > revisions.compacted);
         let from_ms = earlier.map_or(clock_ms, |earlier| earlier.from_ms.min(clock_ms));
@@ -123,7 +128,8 @@ pub(crate) fn advance(
     Ok(())
 }
 
-/// Resets the time for new revisions to the leader's last logged clock, if a compaction has discarded the times far ahead of it.
+/// Corrects the time for new revisions after a compaction. If the compaction has discarded recorded times that were far ahead of
+/// the leader's last logged clock reading, new revisions get that reading again.
 pub(crate) fn follow_compaction(tables: &mut TableWriter, revisions: Revisions) -> Result<(), StateError> {
     Newest::load(tables)?.map_or(Ok(()), |newest| advance(tables, revisions, newest.clock_ms))
 }
@@ -144,14 +150,15 @@ pub(crate) fn purge(
     Ok(keys.len() > max_count)
 }
 
-/// Why a time has no revision. All times are milliseconds since 1970.
+/// Why no revision can be found for a requested time. All times are milliseconds since 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NoRevision {
     /// The requested time is before the oldest readable revision, or before times were first recorded.
     TooOld { earliest_ms: u64 },
     /// The time has not come yet.
     Future { now_ms: u64 },
-    /// The answer depends on times that are or were far ahead of the clock. A compaction at `until` discards them.
+    /// The answer depends on recorded times that are, or once were, far ahead of the clock. Compacting at the revision `until`
+    /// discards those times.
     TimesAhead { from: Revision, until: Revision },
 }
 
@@ -197,7 +204,7 @@ impl<'t> Times<'t> {
         Ok(self.spans(revision, revision, 1)?.first().map(|span| span.time_ms))
     }
 
-    /// The last revision from before the second that starts at `at_ms`.
+    /// The last revision that was made before the second that starts at `at_ms`.
     pub(crate) fn revision_at(
         &self,
         at_ms: u64,

@@ -1,7 +1,7 @@
-//! The value in the row of a change, which may be compressed.
+//! Stores and reads the value in a change's row, where it may be compressed.
 //!
 //! # Invariants
-//! Every length here is the original one. A value that does not expand is corruption of its row.
+//! Every length in this module is the length before compression. If a value cannot be decompressed, its row counts as corrupt.
 
 use bytes::Bytes;
 
@@ -23,7 +23,7 @@ impl StoredValue<'_> {
         self.form.len()
     }
 
-    /// The original bytes. `row` is the row that holds the value.
+    /// The value's bytes, decompressed if necessary. `row` is the row that holds the value.
     pub(crate) fn to_bytes(self, row: &Slice) -> Result<Bytes, StateError> {
         match self.form {
             Value::Plain(plain) => Ok(row.part(plain)),
@@ -35,7 +35,7 @@ impl StoredValue<'_> {
         self.form.to_vec().map_err(|error| corrupt(self.at, &error))
     }
 
-    /// Appends the original bytes.
+    /// Appends the value's bytes to `out`, decompressed if necessary.
     pub(crate) fn append_to(self, out: &mut Vec<u8>) -> Result<(), StateError> {
         self.form.append_to(out).map_err(|error| corrupt(self.at, &error))
     }
@@ -81,8 +81,8 @@ pub(crate) fn open_change<'a>(
     Ok((changed, StoredValue { at, form }))
 }
 
-/// The length that the row of a change would have without compression. The row is not verified, but a corrupt length of a compressed value
-/// never counts as more than `ENTRY_MAX_BYTES`.
+/// The length that a change's row would have if its value were not compressed. The row's checksum is not verified, so the
+/// value's recorded length may be corrupt. For a compressed value, that length is therefore capped at `ENTRY_MAX_BYTES`.
 pub(crate) fn original_row_bytes(sealed: &[u8]) -> usize {
     match postcard::take_from_bytes(sealed.get(CHECKSUM_BYTES..).unwrap_or_default()) {
         Ok((ChangeHeader { is_compressed: true, .. }, tail)) => {

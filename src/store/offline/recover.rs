@@ -43,7 +43,8 @@ pub enum RecoverError {
         "the node does not belong to a cluster, so there is nothing to recover: start it, and run `aspen init`"
     )]
     NoCluster,
-    /// A snapshot is ahead of the state. The next start would install it, together with its old membership.
+    /// The node has a snapshot that is newer than its state. The next start would install that snapshot, and so bring back the
+    /// lost cluster's membership.
     #[error(
         "the node has a snapshot that it has not installed yet: start the node, which installs it even without a quorum, stop it once `aspen status` answers, and run this command again"
     )]
@@ -60,7 +61,8 @@ fn advice(damage: &StorageFault) -> String {
     if !damage.is_corruption() {
         return "check the disk and the file's permissions, then run this command again".to_owned();
     }
-    // The file is in the data directory, or in the directory of the log or of the snapshots.
+    // The advice must name the data directory. The corrupt file is either directly in it, or in its subdirectory for the log or
+    // for the snapshots.
     let parent = disk::parent(&damage.file);
     let is_below = parent.ends_with(LOG_DIR) || parent.ends_with(SNAPSHOT_DIR);
     format!(
@@ -87,7 +89,7 @@ pub struct LastMember {
     pub is_voter: bool,
 }
 
-/// What the survivor holds, and what a recovery would make of it.
+/// What the surviving node's data directory holds, and what a recovery would do with it.
 pub struct RecoveryPlan {
     /// What was found in the directory.
     pub report: Report,
@@ -109,12 +111,13 @@ pub struct RecoveryPlan {
     pub is_unfinished: bool,
     /// Whether the lost cluster had begun to remove the survivor.
     is_departing: bool,
-    /// Whether the survivor is excluded from serving in the lost cluster.
+    /// Whether the survivor was barred from voting and serving in the lost cluster, because its data directory was rolled back
+    /// or had diverged.
     pub is_excluded: bool,
     applied: Option<LogId>,
     to: Option<ClusterId>,
     public_key: PublicKey,
-    /// A summary of the log. The log itself must be closed before the recovery changes it.
+    /// A summary of the log. The plan does not keep the log open, because it must be closed before the recovery changes it.
     log: LogSummary,
 }
 
@@ -141,7 +144,8 @@ pub fn plan(dir: &Path) -> Result<RecoveryPlan, RecoverError> {
     else {
         return Err(RecoverError::NoCluster);
     };
-    // An interrupted recovery is not refused, because the node cannot start until it is complete.
+    // A snapshot that is not installed yet prevents a new recovery, but not the completion of an interrupted one. The node
+    // cannot start to install the snapshot until that recovery is complete.
     if recovery.is_none() && snapshots.iter().any(|snapshot| snapshot.meta.last_log_id > facts.applied) {
         return Err(RecoverError::SnapshotPending);
     }
@@ -153,7 +157,7 @@ pub fn plan(dir: &Path) -> Result<RecoveryPlan, RecoverError> {
     let replayed = state::after_replay(&dir.join(STATE_FILE), facts.applied, &log);
     let state::Replayed { revision, keys, departures } = replayed.map_err(RecoverError::Damaged)?;
     let from = recovery.map_or(report.cluster_id, |recovery| recovery.from);
-    // After a snapshot was just installed, the state is ahead of the log and of its committed ID.
+    // If a snapshot was just installed, the state's applied entry is ahead of both the log's last entry and its committed entry.
     let last = log.facts.last.max(facts.applied);
     let committed = log.facts.committed.max(facts.applied);
     let proofs = Metadata::read_only(dir)?.map(|stored| stored.proofs()).unwrap_or_default();
@@ -181,7 +185,7 @@ pub fn plan(dir: &Path) -> Result<RecoveryPlan, RecoverError> {
 /// The last membership in the log, or that of the state if the log has none.
 fn last_membership(log: &VerifiedLog, of_state: StoredMembership) -> Result<StoredMembership, StorageFault> {
     let mut found = of_state;
-    // The state already reflects all earlier memberships.
+    // Only the entries after the state's membership need to be searched, because the state already reflects all earlier memberships.
     let first = (*found.log_id()).max(log.facts.purged);
     let mut next = first.map_or(0, |id| id.index + 1);
     while log.facts.last.is_some_and(|last| next <= last.index) {
@@ -195,11 +199,12 @@ fn last_membership(log: &VerifiedLog, of_state: StoredMembership) -> Result<Stor
     Ok(found)
 }
 
-/// The request that follows the new membership, and raises the revision. Clients may have seen the revisions
-/// of acknowledged writes that the survivor lacks.
+/// Builds the request that raises the store's revision, which the recovery logs after the new membership. Clients may have seen
+/// the revisions of acknowledged writes that the survivor lacks, and those revisions must not be used again.
 fn raise_revision_request(node_id: NodeId) -> Proposal {
     let step = RestoreStep::raise_revision(RestoreId::random());
-    // The detail must not end in "alone", because `aspen restore` takes that ending for a recovery by an older release.
+    // This text must not end in "alone". Releases up to 0.1.3 ended it so, and `aspen restore` uses that ending to recognize
+    // their recoveries, which generated an unrelated cluster ID.
     let detail = format!("forced a new cluster of node {node_id} alone, with a related ID");
     let record = AuditRecord::begin(node_id, "owner of the data directory", "recover", &detail).done();
     encode_request(&Request { audit: Some(Box::new(record)), ..Request::new(step) })
@@ -225,7 +230,7 @@ impl RecoveryPlan {
         !self.is_unfinished && !self.is_excluded && !self.members.iter().any(is_other)
     }
 
-    /// Entries that the survivor holds and does not know to be committed, first and last.
+    /// The first and the last index of the entries that the survivor holds, but does not know to be committed.
     pub fn uncommitted(&self) -> Option<(u64, u64)> {
         let first = self.committed.map_or(0, |committed| committed.index + 1);
         self.last.filter(|last| last.index >= first).map(|last| (first, last.index))
@@ -245,8 +250,8 @@ impl RecoveryPlan {
         let info = NodeInfo { public_key: self.public_key, ..info };
         let ends = Ends { log: &self.log, applied: self.applied };
         let mut requests = vec![raise_revision_request(self.node_id)];
-        // The survivor's pending removal is cancelled here, and the new membership deletes those of the others. A
-        // cluster that has a pending removal is at version 4 or later.
+        // If the lost cluster had begun to remove the survivor, cancel that removal. The pending removals of other members are
+        // deleted by the new membership. The request needs cluster version 4, which any cluster with a pending removal has.
         if self.is_departing {
             let stay = Request::new(Admission::stay(self.node_id));
             requests.push(encode_request(&stay).expect("the request is small"));

@@ -29,7 +29,7 @@ use crate::types::{LogId, SnapshotMeta};
 use crate::wal::LOG_DIR;
 use crate::wal::verify::VerifiedLog;
 
-/// The most corrupt copies that are kept beside a repaired file.
+/// A repair keeps each corrupt file under a new name. This is the most such copies of one file that may exist.
 const REPAIR_KEPT_MAX_COUNT: u32 = 1_000;
 
 /// Why a repair failed. A repair never deletes data.
@@ -68,9 +68,10 @@ pub struct Plan {
     pub report: Report,
     /// The repair that the directory needs.
     pub action: Action,
-    /// The last entry that the intact files show to be committed. It has a running hash only if the state is intact.
+    /// The last log entry that the intact files show to be committed. If the state is intact, this may include the hash of all
+    /// entries up to that one; otherwise it never does.
     pub committed: Option<Position>,
-    /// The members in the state, if that is intact.
+    /// The cluster's members as recorded in the state, if the state is intact.
     pub members: Vec<Peer>,
     log: Option<VerifiedLog>,
     base: Option<SnapshotSummary>,
@@ -134,7 +135,8 @@ pub fn plan(dir: &Path) -> Result<Plan, VerifyError> {
     Ok(Plan { report: verification.report, action, committed, members, log: verification.log, base })
 }
 
-/// An entry's ID with the running hash up to it, if the state has such a hash and the log leads from the state to that entry.
+/// Returns `log_id` with the hash of all log entries up to it. The hash is computed from the state's own hash and the entries
+/// that follow. Returns `None` if the state has no such hash, or if the log does not lead from the state to `log_id`.
 fn position(state: &StateFileSummary, log: Option<&VerifiedLog>, log_id: LogId) -> Option<Position> {
     let (mut last, mut lineage) = state.applied.zip(state.lineage)?;
     while last.index < log_id.index {
@@ -229,8 +231,8 @@ fn base(log: &VerifiedLog, snapshots: &[SnapshotSummary]) -> Result<Option<Snaps
 }
 
 impl Plan {
-    /// Whether the plan rebuilds the state from a log whose end shows no sign of lost entries. If that end was overwritten, the corrupt
-    /// state may have held later writes.
+    /// Whether the plan rebuilds the state without a risk of losing writes. That needs a log that ends cleanly. A log that ends
+    /// abruptly may have had its end overwritten, and the corrupt state may then have held writes that the log lacks.
     pub fn is_lossless(&self) -> bool {
         matches!(self.action, Action::RebuildState { .. })
             && self.log.as_ref().is_some_and(|log| log.unmarked_end.is_none())
@@ -302,7 +304,7 @@ fn open_base(base: &SnapshotSummary) -> Result<(SnapshotMeta, SnapshotData), Rep
     })
 }
 
-/// Renames a corrupt file, never over another one. Returns its new name.
+/// Moves a corrupt file out of the way by giving it an unused name. Returns that name.
 fn set_aside(path: &Path) -> Result<PathBuf, RepairError> {
     let name = path.file_name().expect("a file has a name").to_string_lossy();
     let mut names = (1..=REPAIR_KEPT_MAX_COUNT).map(|n| path.with_file_name(format!("{name}.damaged-{n}")));

@@ -86,7 +86,7 @@ pub struct Report {
 pub struct Check {
     /// Its path in the data directory.
     pub file: PathBuf,
-    /// A description of the file's content.
+    /// A description of what the file holds, such as `"snapshot"`.
     pub holds: &'static str,
     /// Records read.
     pub records: u64,
@@ -310,7 +310,8 @@ impl Verification {
         for path in found.unfinished.into_iter().chain(states).chain(segments) {
             self.report.notes.push(format!("{} is incomplete; the next start removes it", path.display()));
         }
-        // Unlike the files above, an unfinished metadata file is removed only by a start that has to create the metadata.
+        // The next start removes the incomplete files listed above. It removes an incomplete metadata file only if it has to
+        // create the metadata, so this note does not promise a removal.
         let metadata = Some(db::unfinished(&dir.join(METADATA_FILE))).filter(|path| path.exists());
         if let Some(path) = metadata {
             self.report.notes.push(format!("{} is incomplete and unused", path.display()));

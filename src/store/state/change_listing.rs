@@ -1,7 +1,8 @@
 //! Lists past changes, and translates between revisions and times.
 //!
 //! # Invariants
-//! Each call reads a bounded number of rows and bytes. A listing never skips a change: a compaction that overtakes it is an error.
+//! Each call reads a bounded number of rows and bytes. A listing never skips a change: if changes that it has not reached yet
+//! are compacted, it fails.
 
 use std::ops::Bound;
 
@@ -23,10 +24,10 @@ use crate::mvcc::value::open_change;
 /// The most changes that one page scans, including those outside the requested keys. That takes some tens of milliseconds.
 const VISITED_MAX_COUNT: usize = 50_000;
 
-/// Bytes of changes that one page visits. Each change's checksum is verified.
+/// The most bytes of changes that one page scans. The checksum of each scanned change is verified.
 const VISITED_MAX_BYTES: usize = 16 * 1024 * 1024;
 
-/// Changes that one page returns. Each needs a lookup of its timestamp.
+/// The most changes that one page returns. Each needs a lookup of its timestamp.
 const LISTED_MAX_COUNT: u64 = 1_000;
 
 /// Bytes of keys and values after which a page ends.
@@ -37,9 +38,10 @@ const LISTED_MAX_BYTES: usize = 1024 * 1024;
 pub struct HistoryPage {
     pub revision: Revision,
     pub compacted: Revision,
-    /// What each key became, with the time in milliseconds since 1970. A deleted key has version 0.
+    /// For each change, the key as it was afterwards, and the change's time in milliseconds since 1970 if that is known. A
+    /// deleted key has version 0.
     pub changes: Vec<(KeyValue, Option<u64>)>,
-    /// The first change that was not visited.
+    /// Where the next page begins: the first change that was not scanned. It is `None` on the last page.
     pub next: Option<HistoryPosition>,
     /// The bytes of memory that the changes take.
     pub bytes: usize,
@@ -77,7 +79,7 @@ impl StateReader {
         spans.await
     }
 
-    /// The last revision from before the second that starts at `at_ms`. The caller must set a timeout.
+    /// The last revision that was made before the second that starts at `at_ms`. The caller must set a timeout.
     ///
     /// # Errors
     /// If the state cannot be read.

@@ -16,15 +16,16 @@ use crate::files::durability::fsync_monitor::{
 use crate::files::durability::watermarks::Watermarks;
 use crate::runtime;
 
-/// Pause between two periodic measurements of the free disk space. In between, the estimated size of each write is subtracted.
+/// The pause between two periodic measurements of the free disk space. Between measurements, the estimated size of each write is
+/// subtracted from the last result.
 pub const DISK_WATCH_INTERVAL_MS: u64 = 500;
 
-/// Time that a leader's entries wait for space on a nearly full disk. Then they are refused, and the leader
-/// sends them again. The leader's timeout is longer.
+/// How long a follower with a nearly full disk waits for space before it refuses the leader's entries. The leader then sends
+/// them again. The leader's own timeout for the call is longer than this.
 const DISK_APPEND_WAIT_MS: u64 = 2_000;
 
-/// Time for which a refusal of the leader's data is still reported. A leader that still has that data sends
-/// it again much sooner.
+/// How long this node still reports that it has refused the leader's entries or snapshot for lack of disk space. If the leader
+/// still has that data, it sends it again much sooner.
 const REFUSAL_VALID: Duration = Duration::from_secs(60);
 
 const _: () = assert!(DISK_WATCH_INTERVAL_MS + DISK_PROBE_WAIT_MS < HEARTBEAT_GAP_MAX_MS);
@@ -35,10 +36,12 @@ pub struct DiskHealth {
     space: Arc<Space>,
     watermarks: Arc<Watermarks>,
     state: StateReader,
-    /// Held by the thread that writes a checkpoint, even after its caller has given up, because the disk may
-    /// hang. Other callers wait for the lock, and then usually need no checkpoint of their own.
+    /// The lock that is held while a checkpoint is written to resolve a shortage of space. The writing thread holds it even
+    /// after its caller has given up, because the disk may hang. Other callers wait for the lock, and then usually need no
+    /// checkpoint of their own.
     saving: Arc<tokio::sync::Mutex<()>>,
-    /// Why the leader's entries or snapshot were first refused, and when they were last refused. Accepting either clears it.
+    /// Set while the leader's entries or snapshot are refused for lack of disk space. It holds the shortage at the first
+    /// refusal, and the time of the last refusal. It is cleared when entries or a snapshot are accepted.
     refused: Mutex<Option<(NoSpace, Instant)>>,
     medium: &'static str,
 }
@@ -60,8 +63,9 @@ impl DiskHealth {
         self.medium
     }
 
-    /// Reserves disk space for a change; see [`Space::reserve`]. If space is short only because of the
-    /// estimate for changes in memory, a checkpoint is written first.
+    /// Reserves disk space for a change; see [`Space::reserve`]. Changes that are still only in memory count at their largest
+    /// possible size. If that estimate may be why the change does not fit, this writes a checkpoint to learn their real size,
+    /// and tries again.
     ///
     /// # Errors
     /// [`NoSpace`].
@@ -80,15 +84,15 @@ impl DiskHealth {
         self.space.reserve(growth, needed_bytes)
     }
 
-    /// Writes a checkpoint and measures the free space, which replaces the estimate for changes in memory. A
-    /// failure is only logged here, because the store raises its own alarm.
+    /// Writes a checkpoint and then measures the free space, so that changes which were only in memory count at their real size
+    /// instead of an estimate. A failure is only logged here, because the store raises its own alarm.
     async fn checkpoint(&self, saving: OwnedMutexGuard<()>) {
         let state = self.state.clone();
         let space = self.space.clone();
         let saved = runtime::blocking(move || {
             let _saving = saving;
-            // Writes that finish during a checkpoint do not count as covered by it, so a second checkpoint
-            // follows. That one has little or nothing to write.
+            // The accounting of disk space does not count a write as checkpointed if it finished while that checkpoint ran. So a
+            // second checkpoint follows, which has little or nothing to write.
             let saved = state.checkpoint().and_then(|_| state.checkpoint());
             space.measure();
             saved
@@ -141,12 +145,11 @@ impl DiskHealth {
         (time >= stalled).then_some(time)
     }
 
-    /// Waits until there is disk space for entries from a leader, for a bounded time. Returns whether there
-    /// is.
+    /// Waits a limited time for enough disk space to append `bytes` of entries from the leader. Returns whether they fit.
     pub async fn space_for_entries(&self, bytes: u64) -> bool {
         let needed_bytes = bytes.saturating_mul(DISK_BYTES_PER_REQUEST_BYTE);
         self.space.refresh_for(Growth::Frees, needed_bytes).await;
-        // The timeout includes the checkpoint, during which the disk may hang.
+        // Making space may involve writing a checkpoint. The timeout covers that too, because the disk may hang.
         let bound = Duration::from_millis(DISK_APPEND_WAIT_MS);
         let has_room = self.space.take_entries(needed_bytes)
             || tokio::time::timeout(bound, self.take_once_there_is_room(needed_bytes)).await.is_ok();
@@ -159,15 +162,16 @@ impl DiskHealth {
     /// # Errors
     /// [`NoSpace`].
     pub async fn space_for_snapshot(&self, needed_bytes: u64) -> Result<(), NoSpace> {
-        // The last measurement may still include the database of an interrupted transfer.
+        // Measure again, because the last measurement may count the file of an interrupted snapshot transfer as used space.
         self.space.refresh().await;
         let fits = self.space.fits(needed_bytes);
         self.note_refusal(fits.err());
         fits
     }
 
-    /// The shortage for which this node first refused the leader's entries or snapshot. It is `None` once that data fits, once other data
-    /// was accepted, or after `REFUSAL_VALID` without another refusal.
+    /// If this node is refusing the leader's entries or snapshot for lack of disk space, returns the shortage at the first
+    /// refusal. Returns `None` once that data fits, once other data was accepted, or after `REFUSAL_VALID` without another
+    /// refusal.
     pub fn refusal(&self, now: Instant) -> Option<NoSpace> {
         let mut refused = self.refused();
         refused.take_if(|(first, last)| {

@@ -1,17 +1,17 @@
 //! Accounts for the free space of the data directory's file system, and decides which writes may use it.
 //!
-//! A database cannot continue after a write fails on a full disk. So some space is kept in reserve, and
-//! writes are refused before the disk is full. Changes that free space must never be refused sooner than
-//! changes that add data. Refusals end by themselves once there is space again.
+//! A database cannot continue after a write fails on a full disk. So some space is kept in reserve, and writes are refused
+//! before the disk is full. The final part of that reserve, called the last reserve, is only for votes, checkpoints and a
+//! restart. Changes that free space must never be refused sooner than changes that add data. Refusals end by themselves once
+//! there is space again.
 //!
 //! # Invariants
-//! - An admitted change counts against the free space, at its largest possible size, until a checkpoint has
-//!   written it. Until then the file system does not see it. No admitted change uses the last reserve.
-//! - Writes that add data are refused once only the reserve is free. Deletes and compactions may use the
-//!   reserve, except for its last part.
+//! - An admitted change counts against the free space, at its largest possible size, until a checkpoint has written it. Until
+//!   then the file system does not see it. No admitted change uses the last reserve.
+//! - Writes that add data are refused once only the reserve is free. Deletes and compactions may use the reserve, except for the
+//!   last reserve.
 //! - Once refused, writes that add data stay refused until there is clearly more than the reserve.
-//! - A network file system may never answer. So no async task queries the free space, and `State` is not
-//!   locked during a query.
+//! - A network file system may never answer. So no async task queries the free space, and `State` is not locked during a query.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -30,28 +30,28 @@ use crate::runtime;
 /// free anything, for compactions, and for requests that were accepted before the disk was found to be full.
 const DISK_RESERVE_DIVISOR: u64 = 8;
 
-/// Smallest reserve by default, unless it is more than a quarter of the disk. The largest write grows the
-/// files by some megabytes.
+/// The lower limit of the default reserve. On a small disk, a quarter of the disk is the limit instead. For comparison, the
+/// largest write grows the files by some megabytes.
 pub const DISK_RESERVE_DEFAULT_MIN_BYTES: u64 = 16 * 1024 * 1024;
 
 /// Largest reserve by default. It has room for several of the largest requests; a larger one would only take
 /// space from the data.
 pub const DISK_RESERVE_DEFAULT_MAX_BYTES: u64 = 1024 * 1024 * 1024;
 
-/// The last reserve is the reserve divided by this number. Only votes, checkpoints and a restart may use it.
-/// Deletes and entries from a leader are refused before they would.
+/// The size of the last reserve is the reserve divided by this number. Only votes, checkpoints and a restart may use that part
+/// of the reserve. Deletes and a leader's entries are refused if they would need it.
 pub const DISK_LAST_RESERVE_DIVISOR: u64 = 4;
 
 /// Writes are accepted again once the free space exceeds the reserve by the reserve divided by this number.
 /// Without this margin, a nearly full disk would keep alternating between full and healthy.
 const DISK_RECOVERED_DIVISOR: u64 = 4;
 
-/// Disk space that one byte of a request takes at most before anything is compacted: in the log and in the
-/// state, in pages of up to twice the size, and once more while a page is copied.
+/// The most disk space that one byte of a request can take until it is compacted. The byte is stored in the log and in the
+/// state, a page can be twice as large as its content, and a page exists once more while it is copied.
 pub const DISK_BYTES_PER_REQUEST_BYTE: u64 = 6;
 
-/// Disk space that one byte of a deleted key takes at most until its deletion is compacted: two rows hold it, in pages of
-/// up to twice the size, which are copied.
+/// The most disk space that one byte of a deleted key can take until the deletion is compacted. Two rows hold the key, their
+/// pages can be twice as large as their content, and those pages are copied.
 pub const DISK_BYTES_PER_DELETED_BYTE: u64 = 6;
 
 /// The most by which one request grows the files: the largest request, which also deletes as much as it may.
@@ -60,11 +60,12 @@ const REQUEST_GROWTH_MAX_BYTES: u64 = limits::ENTRY_MAX_BYTES as u64 * DISK_BYTE
         as u64
         * DISK_BYTES_PER_DELETED_BYTE;
 
-/// Disk space that accepted requests may take on a nearly full disk before the free space is read again, because other
+/// On a nearly full disk, the free space is measured again each time that requests have asked for this many bytes, because other
 /// programs use the disk as well.
 const DISK_PROBE_EVERY_BYTES: u64 = 256 * 1024;
 
-/// Time for which a task waits for the free space, before it continues with the last result. A file server answers sooner.
+/// How long a task waits for a measurement of the free space, before it continues with the previous result. A working network
+/// file system answers sooner.
 pub(crate) const DISK_PROBE_WAIT_MS: u64 = 200;
 
 const _: () = assert!(DISK_RESERVE_DEFAULT_MIN_BYTES < DISK_RESERVE_DEFAULT_MAX_BYTES);
@@ -86,14 +87,15 @@ pub enum Growth {
 pub struct NoSpace {
     /// The free space, minus what admitted changes may still take.
     pub free_bytes: u64,
-    /// The size of the reserve that applies: all of it for a change that adds data, and otherwise only its last part.
+    /// The space that this change must leave free. That is the whole reserve for a change that adds data. For any other change,
+    /// it is only the part that is kept for votes, checkpoints and a restart.
     pub kept_bytes: u64,
     /// The most space that the change may take.
     pub needed_bytes: u64,
 }
 
 impl NoSpace {
-    /// The error of a file that does not fit.
+    /// Converts this shortage to the I/O error for a file that does not fit onto the disk.
     pub(crate) fn into_error(self) -> io::Error {
         let [needed, free, kept] = [self.needed_bytes, self.free_bytes, self.kept_bytes].map(ByteSize);
         let reason = format!("it needs up to {needed}, with {free} free and {kept} reserved");
@@ -135,11 +137,11 @@ struct Watched {
     /// Counts the state's checkpoints.
     watermarks: Arc<Watermarks>,
     state: Mutex<State>,
-    /// Whether the last measurement failed, which is logged once. It is locked during a measurement, so that
-    /// no result replaces a newer one.
+    /// Whether the last measurement failed, so that repeated failures are logged only once. The mutex is held during each
+    /// measurement, so that an older result never replaces a newer one.
     probe_failed: Mutex<bool>,
-    /// Held by the thread that measures for an async task, so that a hanging disk blocks only one such
-    /// thread.
+    /// The lock that a blocking thread holds while it measures the free space for an async task. A hanging disk thus blocks only
+    /// one such thread.
     refreshing: Arc<tokio::sync::Mutex<()>>,
     /// Notified when the refusal of writes begins or ends.
     refusal_changed: Notify,
@@ -150,9 +152,9 @@ struct State {
     capacity: Capacity,
     /// The most space that the admitted changes in flight may take.
     in_flight_bytes: u64,
-    /// The most space that finished changes may take which no checkpoint is known to cover. The first element
-    /// counts those since the last observed checkpoint. The second counts earlier ones, which may have
-    /// finished after that checkpoint began.
+    /// Upper estimates of the disk space for changes that have finished, but that may not be in a checkpoint yet. The first
+    /// element is for changes since a measurement last noticed a new checkpoint. The second is for earlier changes, which that
+    /// checkpoint may have missed because they finished after it began.
     unsaved: [u64; 2],
     /// The number of checkpoints at the last measurement.
     checkpoints: u64,
@@ -160,7 +162,8 @@ struct State {
     requested_since_probe: u64,
     /// Whether writes that add data are refused.
     refusing: bool,
-    /// Whether a temporary file took space on a nearly full disk. If so, refused writes resume as soon as the reserve is free again.
+    /// Whether a temporary file has taken space on a nearly full disk. If so, writes are accepted again as soon as the reserve
+    /// is free, without the usual margin above it.
     is_use_temporary: bool,
 }
 
@@ -227,8 +230,8 @@ impl Space {
         tokio::time::timeout(Duration::from_millis(DISK_PROBE_WAIT_MS), measure).await.ok();
     }
 
-    /// Measures the free space again if this change would be refused, or if a nearly full disk was asked for `DISK_PROBE_EVERY_BYTES` since
-    /// the last measurement.
+    /// Measures the free space again before a change, in two cases: if the change would otherwise be refused, or if the disk is
+    /// nearly full and changes have asked for `DISK_PROBE_EVERY_BYTES` since the last measurement.
     pub(crate) async fn refresh_for(self: &Arc<Self>, growth: Growth, needed_bytes: u64) {
         if self.0.as_ref().is_some_and(|watched| watched.needs_probe(growth, needed_bytes)) {
             self.refresh().await;
@@ -246,8 +249,8 @@ impl Space {
         true
     }
 
-    /// Whether a checkpoint might end a refusal, by replacing the estimates for finished changes with their
-    /// real size.
+    /// Whether writing a checkpoint might let a refused change fit. Finished changes count at their largest possible size until
+    /// a checkpoint has written them, and at their real size afterwards.
     pub fn would_checkpoint_help(&self, growth: Growth) -> bool {
         self.0.as_ref().is_some_and(|watched| {
             let state = watched.lock();
@@ -293,7 +296,8 @@ impl Space {
         Ok(ReservedSpace { space: Arc::clone(self), bytes: needed_bytes })
     }
 
-    /// Checks by the last measurement that `needed_bytes` fit, and leave free what is reserved for votes, checkpoints and a restart.
+    /// Checks that `needed_bytes` fit without using the space that is reserved for votes, checkpoints and a restart. It relies
+    /// on the last measurement, and does not measure again.
     pub(crate) fn fits(&self, needed_bytes: u64) -> Result<(), NoSpace> {
         let Some(watched) = &self.0 else { return Ok(()) };
         watched.fits(&watched.lock(), Growth::Frees, needed_bytes)
@@ -308,8 +312,8 @@ impl Space {
         self.fits(needed_bytes)
     }
 
-    /// Measures the free space, and returns whether `needed_bytes` leave enough for writes that add data. It
-    /// blocks.
+    /// Measures the free space, and returns whether writes that add data would still be accepted after `needed_bytes` are used.
+    /// It blocks.
     pub(crate) fn fits_beside_writes(&self, needed_bytes: u64) -> bool {
         let Some(watched) = &self.0 else { return true };
         watched.measure();
@@ -338,22 +342,25 @@ impl Watched {
         self.state.lock().expect("no code panics while it holds this lock")
     }
 
-    /// Counts a change that asks for disk space, and returns whether the free space must be read first.
+    /// Adds `needed_bytes` to the space requested since the last measurement. Returns whether the free space must be measured
+    /// again before this change is admitted or refused.
     fn needs_probe(&self, growth: Growth, needed_bytes: u64) -> bool {
         let mut state = self.lock();
         state.requested_since_probe = state.requested_since_probe.saturating_add(needed_bytes);
         if state.requested_since_probe >= DISK_PROBE_EVERY_BYTES && !self.fits_any_request(&state) {
-            // Later changes need not wait for this measurement too.
+            // The counter is reset before the measurement, so that the changes which follow do not wait for a measurement too.
             state.requested_since_probe = 0;
             return true;
         }
-        // Measure before refusing, because a checkpoint may have covered some of the counted changes.
+        // If the change seems not to fit, measure before refusing it. A checkpoint may since have written changes that still
+        // count at their estimated size.
         self.fits(&state, growth, needed_bytes).is_err()
     }
 
     fn measure(&self) {
         let mut probe_failed = self.probe_failed.lock().expect("no code panics while it holds this lock");
-        // The counters are read before the free space, so that no estimate is dropped for a change that the measurement has missed.
+        // The checkpoint count and the estimate of unsaved changes are read before the free space. Otherwise a change's estimate
+        // could be dropped although the measured free space does not reflect that change yet.
         let checkpoints = self.watermarks.checkpoints();
         let before = self.lock().unsaved[0];
         let asked = (self.probe)();
@@ -370,7 +377,8 @@ impl Watched {
                 };
                 state.checkpoints = checkpoints;
             }
-            // Admitted changes stay counted while probes fail, which errs on the safe side.
+            // While measurements fail, admitted changes keep counting at their estimated size. That underestimates the free
+            // space, which is safe.
             Err(_) if had_failed => {}
             Err(error) => tracing::warn!("cannot determine the free space of the data directory: {error}"),
         }
@@ -415,7 +423,7 @@ impl Watched {
         Measurement { fullness, free_bytes: state.capacity.free_bytes, reserve_bytes }
     }
 
-    /// The free space from which refused writes are accepted again.
+    /// The free space that is needed, once writes are refused, before they are accepted again: the reserve plus a margin.
     fn recovered_mark(&self, state: &State) -> u64 {
         let (reserve, _) = self.reserves(state);
         reserve.saturating_add(reserve / DISK_RECOVERED_DIVISOR)

@@ -1,4 +1,5 @@
-//! Measures the history: what a compaction would free, and what is left to purge after one.
+//! Measures the history of keys: how many bytes a compaction would free, and how much compacted history still waits to be purged
+//! (deleted from the tables).
 //!
 //! # Invariants
 //! Each call reads a bounded number of rows and bytes, so that it holds no old view of the state open for long.
@@ -17,13 +18,15 @@ use crate::mvcc::listing::sizes::SizeScan;
 use crate::mvcc::table::Table;
 use crate::mvcc::tables::Tables;
 
-/// Changes that one measurement reads. It takes a few milliseconds.
+/// The most changes that one call of `measure_history` reads, which takes a few milliseconds.
 const MEASURE_MAX_COUNT: usize = 1_000;
 
-/// Bytes after which one measurement ends. It is also the precision of a limit on the history's size.
+/// One call of `measure_history` ends once it has read this many bytes, or found this many that a compaction would free. A limit
+/// on the history's size is therefore only enforced to this precision.
 const MEASURE_MAX_BYTES: u64 = 1024 * 1024;
 
-/// The most bytes of compacted history that one batch of purge steps may read. Writes wait while these bytes are read.
+/// Compacted history is deleted in steps, several of which can be applied as one batch. This is the most bytes of history that
+/// such a batch may read, because writes wait meanwhile.
 const PURGE_TOGETHER_MAX_BYTES: usize = 16 * 1024 * 1024;
 
 /// A position between two changes of the history.
@@ -72,7 +75,8 @@ impl StateReader {
         self.state.read_on_pool(ReadPriority::Last, |tables, _| Ok(!has_small_unpurged(tables, 0)?)).await
     }
 
-    /// Whether more than `steps` purge steps are left, and their rows are small enough to be purged together.
+    /// Whether deleting the remaining compacted history takes more than `steps` steps, and the rows of the next `steps` steps
+    /// are small enough to be deleted in one batch.
     ///
     /// # Errors
     /// If the state cannot be read.
@@ -114,12 +118,14 @@ fn measure(
     Ok((end, freed_bytes))
 }
 
-/// Whether more than `count` changes wait for the purge, and the first `count` fit into [`PURGE_TOGETHER_MAX_BYTES`].
+/// Whether more than `count` compacted changes still wait to be purged from the tables, and the first `count` of them fit into
+/// [`PURGE_TOGETHER_MAX_BYTES`].
 fn has_small_unpurged(tables: &Tables, count: usize) -> Result<bool, StateError> {
     let compacted = Head::load(tables)?.revisions.compacted;
     let purged = head::load_purged(tables)?;
     let end = HistoryCursor::after(compacted).0;
-    // A finished purge stops in front of the compacted revision, whose deletions stay until the next compaction.
+    // When compacted history is completely purged, the recorded position is just before the compacted revision, not after it.
+    // That revision's deletions are kept until the next compaction.
     let finished = HistoryCursor::after(Revision(compacted.0.saturating_sub(1))).0;
     if purged.is_some_and(|purged| purged == finished || purged >= end) {
         return Ok(false);

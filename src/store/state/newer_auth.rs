@@ -1,7 +1,6 @@
-//! Users, roles and clients that a lagging node has from the leader, ahead of its own log.
+//! A copy of the leader's users, roles and clients, which a lagging node uses before it has applied their changes from its own log.
 //!
-//! This copy is only in memory, and authorizes requests until the node's own state has caught up. Applying
-//! entries never reads it.
+//! This copy is only in memory, and authorizes requests until the node's own state has caught up. Applying entries never reads it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -17,7 +16,7 @@ use crate::mvcc::tables::{TableWriter, Tables};
 
 /// All users, roles and clients of a committed state. It is sent, so it must stay stable.
 #[derive(Clone, Serialize, Deserialize, derive_more::Debug)]
-// The rows hold the key for tokens and the hashes of passwords.
+// `Debug` leaves out the rows, because they hold the secret that authenticates tokens, and the hashes of passwords.
 #[debug("AuthCopy({mark:?})")]
 pub struct AuthCopy {
     /// The auth revision, and whether authentication is on. The rows are at least as new as this revision.
@@ -65,7 +64,7 @@ impl NewerAuth {
         Ok(())
     }
 
-    /// The copy, if it is newer than the node's own state.
+    /// The copied users, roles and clients, if their auth revision is newer than that of the node's own state, `own`.
     pub(super) fn after(&self, own: AuthMark) -> Option<(AuthMark, Tables)> {
         if self.revision.load(Ordering::Acquire) > own.revision { self.lock().clone() } else { None }
     }

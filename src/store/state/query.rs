@@ -1,8 +1,8 @@
-//! Builds the response to a read or a write in one short step, and returns listings for the keys that did not
-//! fit.
+//! Builds the response to a read or a write in one short first step. For keys that do not fit into that step, it returns
+//! `Listing`s, which are range reads that can be continued later.
 //!
-//! A small response is complete after that step. A large one never exists in memory as a whole: its keys are read in
-//! chunks while they are sent.
+//! A small response is complete after the first step. A large one never exists in memory as a whole: its keys are read in chunks
+//! while they are sent.
 
 use aspen_model::request_op::Request as OneOf;
 use aspen_model::response_op::Response;
@@ -23,11 +23,12 @@ pub const FIRST_STEP_MAX_BYTES: usize = 64 * 1024;
 pub enum Query {
     /// A range with its exact count.
     Range(RangeRequest),
-    /// One page of Aspen's own API.
+    /// One page of a range, for Aspen's own API as opposed to etcd's.
     Page(RangeRequest),
     /// A transaction that only reads.
     Txn(TxnRequest),
-    /// A write and its response, whose keys were left out and are read now. The write must be applied on this node.
+    /// A write and its incomplete response. The keys that the response returns, such as previous values, were left out when the
+    /// write was applied, and this query reads them. This node must already have applied the write.
     Deferred(OneOf, Response),
 }
 
@@ -65,8 +66,8 @@ impl Query {
         }
     }
 
-    /// Builds as much of the response as fits into one short step. Comparisons of large ranges end early once
-    /// `is_wanted` says that no task waits for them.
+    /// Builds as much of the response as fits into one short step. If `is_wanted` returns false, no task waits for the result
+    /// any more, and a transaction's comparisons over large ranges stop early.
     pub(crate) fn run(
         &self,
         source: &Source<'_>,
@@ -131,7 +132,8 @@ impl FirstStep<'_> {
         Ok(response)
     }
 
-    /// Completes the response of one operation, or else leaves all of its keys to later steps.
+    /// Reads the keys of one operation into its response, if they all fit into this first step. Otherwise all of its keys are
+    /// left to later steps.
     fn list(&mut self, mut listing: Listing, response: &mut Response) -> Result<(), StateError> {
         let mut kvs = Vec::new();
         listing.step(self.source, &mut self.allowance, &mut kvs)?;

@@ -33,8 +33,8 @@ use crate::mvcc::release::{self, AutomaticRemoval};
 use crate::mvcc::{admissions, audit, lease_keys, read};
 use crate::{apply, runtime};
 
-/// On a full disk, the state is defragmented only if that frees at least this many bytes. Even a new file has
-/// about as much unused space.
+/// On a full disk, the state is defragmented only if that frees at least this many bytes. A smaller gain is pointless, because
+/// even a new file has about this much unused space.
 const RECLAIM_GAIN_MIN_BYTES: u64 = 1024 * 1024;
 
 /// Reads the state. Clones share the store, and keep it open.
@@ -48,23 +48,24 @@ pub struct StateReader {
 }
 
 impl StateReader {
-    /// The clock that the times in the state are compared with.
+    /// The time of day on which the members agree. Times in the state, such as the expiry of a join ticket, are compared with
+    /// this clock.
     pub fn clock(&self) -> &ClusterClock {
         &self.state.clock
     }
 
-    /// Reads one page from the newest applied state, with the state's revision. It blocks for as long as the disk takes;
-    /// tasks use [`Self::find`].
+    /// Reads one page of a range from the newest applied state, and returns it with the state's revision. It blocks for as long
+    /// as the disk takes, so async tasks use [`Self::find`] instead.
     ///
     /// # Errors
-    /// [`KvError::Compacted`], [`KvError::FutureRevision`], or [`KvError::Storage`] if the state cannot be
-    /// read.
+    /// [`KvError::Compacted`], [`KvError::FutureRevision`], or [`KvError::Storage`] if the state cannot be read.
     pub fn read(&self, request: &RangeRequest) -> Result<(Revision, RangeResponse), KvError> {
         self.state.read(request).map_err(|error| unreadable(&error))?
     }
 
-    /// Does the first step of a query on the newest applied state. If keys are missing, it also returns a
-    /// view from which [`Self::step`] reads them. The caller must set a timeout, because the disk may hang.
+    /// Begins to answer a query from the newest applied state, in one short step. If not all keys fit into that step, it also
+    /// returns a view of the state from which [`Self::step`] reads the rest. The caller must set a timeout, because the disk may
+    /// hang.
     ///
     /// # Errors
     /// Those of [`Self::read`].
@@ -191,8 +192,8 @@ impl StateReader {
         Ok(admissions::ticket(&self.state.admissions(), hash)?.is_some())
     }
 
-    /// The join tickets in the newest applied state that can still be redeemed at `now_ms`, in milliseconds
-    /// since the Unix epoch.
+    /// The join tickets in the newest applied state with which a node can still join at `now_ms`, in milliseconds since the Unix
+    /// epoch. This includes a used-up or expired ticket whose node has not completed its join.
     ///
     /// # Errors
     /// If the state cannot be read.
@@ -200,7 +201,7 @@ impl StateReader {
         admissions::outstanding(&self.state.admissions(), now_ms)
     }
 
-    /// The hashes of the secrets of the join tickets that a further node can redeem.
+    /// The hashes of the secrets of all join tickets that have uses left, and have not expired at `now_ms`.
     ///
     /// # Errors
     /// If the state cannot be read.
@@ -239,7 +240,8 @@ impl StateReader {
         self.newer_auth.adopt(copy)
     }
 
-    /// The writes that this node has forwarded to the leader. If it applies one before the leader replies, it uses its own result.
+    /// The writes that this node has forwarded to the leader and still waits for. If this node applies such a write before the
+    /// leader's reply arrives, it answers the client with its own result.
     pub fn awaited_writes(&self) -> &AwaitedWrites {
         &self.awaited
     }
@@ -260,8 +262,8 @@ impl StateReader {
         keys.await
     }
 
-    /// The total bytes of the keys in `ranges`, including an overhead for each key. Counting stops at the most that one write may delete.
-    /// The caller must set a timeout.
+    /// The total bytes of the keys in `ranges`, plus a fixed overhead for each key. Counting stops once it reaches the most keys
+    /// or bytes that one write may delete. The caller must set a timeout.
     ///
     /// # Errors
     /// If the state cannot be read.
@@ -303,8 +305,8 @@ impl StateReader {
         bytes.await
     }
 
-    /// A few keys that represent all keys of a lease: every other key lies in the same subset of `ranges` as one of the returned keys. The
-    /// caller must set a timeout.
+    /// A small sample of a lease's keys, which is enough to decide in which of `ranges` its keys lie. For each key of the lease,
+    /// the sample has a key that lies in exactly the same ranges. The caller must set a timeout.
     ///
     /// # Errors
     /// If the state cannot be read.
@@ -337,7 +339,8 @@ impl StateReader {
         self.state.read_on_pool(ReadPriority::Last, read).await
     }
 
-    /// The last applied log ID, the running hash of the entries up to it, and that hash at each leader's first entry and request.
+    /// The data for comparing this node's history with another's: the last applied log ID, the running hash of all entries up to
+    /// it, and the values of that hash at each leader's first entry and first request.
     pub(crate) async fn lineage(&self) -> Result<lineage::Applied, StateError> {
         let read = self.state.read_on_pool(ReadPriority::First, |tables, _| {
             let (lineage, anchors) = (Lineage::load(tables)?, lineage::anchors(tables)?);
@@ -346,7 +349,8 @@ impl StateReader {
         read.await
     }
 
-    /// The leases, users, roles and clients, unless they have the checksum `known`. The caller must set a timeout.
+    /// The state's leases, users, roles and clients, with their checksum. If that checksum equals `known`, only the checksum is
+    /// returned. The caller must set a timeout.
     ///
     /// # Errors
     /// If the state cannot be read.
@@ -363,7 +367,7 @@ impl StateReader {
         WatchStream::new(self.watched.clone())
     }
 
-    /// Whether a watch waits for the memory that the unsent events of others hold.
+    /// Whether some watch is waiting for memory, because the unsent events of other watches hold the memory for events.
     pub fn is_short_of_event_memory(&self) -> bool {
         self.watched.reservations.has_waiter()
     }
@@ -421,8 +425,9 @@ impl StateReader {
         self.state.file_bytes()
     }
 
-    /// Begins a backup of the newest applied state. The backup is written in the background until it is
-    /// complete or its reader is dropped. The stream fails if the revision cannot be read.
+    /// Begins a backup of the newest applied state, and returns a stream of its bytes. The backup is written to a temporary file
+    /// in the background, until it is complete or the stream is dropped. If the revision to back up cannot be read, the stream
+    /// returns an error.
     ///
     /// # Errors
     /// If the state cannot be read, or the temporary file cannot be created.

@@ -1,13 +1,15 @@
 //! Builds a snapshot when Raft asks for one, when a member needs one, or when the current one is corrupt.
 //!
-//! Raft asks for a snapshot only to purge the log. With three or more voters it gets a checkpoint instead, which copies nothing.
+//! Raft asks for a snapshot only so that it can purge the log. In a cluster of three or more voters, it gets a checkpoint
+//! instead: the state's own file is brought up to date, and nothing is copied.
 //!
-//! Raft stops with a storage error if a snapshot fails, or is missing after the log was purged. So a snapshot
-//! that does not fit waits for disk space, and a corrupt snapshot stays until a new one replaces it.
+//! Raft stops with a storage error if a snapshot fails, or is missing after the log was purged. So a snapshot that does not fit
+//! waits for disk space, and a corrupt snapshot stays until a new one replaces it.
 //!
 //! # Invariants
-//! A snapshot is begun only if all of it fits without using the disk's last reserve. The log is purged up to
-//! a checkpoint only under that condition too, because a member may need the snapshot afterwards.
+//! A snapshot is begun only if all of it fits without using the disk's last reserve, which is the free space that is kept for
+//! votes, checkpoints and a restart. Even if Raft gets only a checkpoint, the log is purged only if a snapshot would fit,
+//! because a member may need that snapshot afterwards.
 
 use std::io;
 use std::sync::Arc;
@@ -27,7 +29,8 @@ use crate::types::{SnapshotMeta, TypeConfig};
 /// Pause between two checks whether there is disk space again for a snapshot that did not fit onto the disk.
 pub(super) const SNAPSHOT_ROOM_CHECK_INTERVAL_MS: u64 = 5_000;
 
-/// Disk space for the changes that are only in memory: twice their size in the state's file, and once in the snapshot.
+/// The disk space to allow for applied changes that are not checkpointed yet. It is three times their maximum size: twice for
+/// the state's file, and once for the snapshot.
 const UNSAVED_ROOM_BYTES: u64 = 3 * UNSAVED_MAX_BYTES as u64;
 
 /// Builds a snapshot of the state as of the start of the build. Entries are applied meanwhile.
@@ -42,7 +45,7 @@ pub struct SnapshotBuilder {
 pub(super) enum SnapshotKind {
     File,
     Checkpoint,
-    /// The checkpoint that is on disk already. It covers all purged entries, and takes no write.
+    /// Answers with the checkpoint that is already on disk, so nothing has to be written. That checkpoint includes all purged entries.
     LastCheckpoint,
 }
 
@@ -55,7 +58,7 @@ impl SnapshotBuilder {
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = SnapshotData;
 
-    /// If the disk fills up during the build, the build starts again once there is enough space.
+    /// Builds the snapshot. If the disk fills up during the build, waits until there is enough space and starts again.
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         if self.kind != SnapshotKind::File {
             let (meta, snapshot) = match self.kind {
@@ -112,12 +115,13 @@ pub(super) async fn form_for_purge(state: &Arc<OpenStore>, space: &Arc<Space>) -
     .await?
 }
 
-/// Runs `work`, which may block until the log is flushed up to the applied index.
+/// Runs `work` on a thread that may block, because `work` may have to wait until the log is flushed up to the applied index.
 async fn on_saved_log<T: Send + 'static>(
     state: &Arc<OpenStore>,
     work: impl FnOnce(&OpenStore) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    // The simulation cannot block, so it awaits the flush. `work` follows at once, before another task can apply an unflushed entry.
+    // The simulation cannot block a thread, so it awaits the log's flush here. It then calls `work` without yielding, so that no
+    // other task can apply an unflushed entry in between.
     #[cfg(madsim)]
     {
         state.log_catches_up().await;
@@ -138,8 +142,8 @@ pub(super) async fn fits(state: &Arc<OpenStore>, space: &Arc<Space>) -> io::Resu
 }
 
 fn fits_on_disk(state: &OpenStore, space: &Space) -> io::Result<()> {
-    // Raft applies nothing while it waits for this answer, so the checkpoint is skipped if the disk has ample
-    // space.
+    // A checkpoint makes the size estimate more exact, but Raft applies no entries while it waits for this function. So skip the
+    // checkpoint if the disk has ample space.
     if space.fits_now(state.file_bytes()? + UNSAVED_ROOM_BYTES).is_ok() {
         return Ok(());
     }
@@ -148,8 +152,8 @@ fn fits_on_disk(state: &OpenStore, space: &Space) -> io::Result<()> {
     if space.fits_now(most).is_ok() {
         return Ok(());
     }
-    // The file may be mostly empty after deletes. Measuring the rows reads them all, so only a small file is
-    // measured.
+    // After deletes, the state's file may be mostly empty, and a snapshot much smaller than that file. Measuring the exact size
+    // reads all rows, so it is done only if the file is small.
     let bytes = if most <= SNAPSHOT_MEASURE_MAX_BYTES { state.measure_snapshot()? } else { most };
     space.fits_now(bytes).map_err(NoSpace::into_error)
 }

@@ -40,8 +40,8 @@ impl StateReader {
         self.state.snapshots().receiving()
     }
 
-    /// The length of the current snapshot file. There is none before the first snapshot, or after a
-    /// checkpoint has replaced it.
+    /// The length of the current snapshot file. Returns `None` before the first snapshot, and after a checkpoint has taken the
+    /// place of the file as Raft's snapshot.
     pub fn snapshot_bytes(&self) -> Option<u64> {
         self.state.snapshots().current().map(|(_, data)| data.len())
     }
@@ -62,7 +62,8 @@ impl StateReader {
         snapshot_builder::fits(&self.state, &self.space).await
     }
 
-    /// Waits until a snapshot is being written, and so can be sent. The caller must set a timeout.
+    /// Waits until the writing of a snapshot has begun. The snapshot can then be sent, even though it is unfinished. The caller
+    /// must set a timeout.
     pub async fn snapshot_begun(&self) {
         self.state.snapshots().until_growing().await;
     }

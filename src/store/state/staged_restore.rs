@@ -10,7 +10,7 @@ use crate::mvcc::head;
 /// A restore or an import that has begun, and is neither committed nor aborted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StagedRestore {
-    /// The ID that its steps carry.
+    /// The restore's ID, which each of its requests carries.
     pub id: RestoreId,
     /// The number of keys that the restore has stored so far. Clients see them only after its commit.
     pub keys: u64,

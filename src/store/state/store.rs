@@ -68,8 +68,8 @@ use crate::mvcc::{admissions, head};
 use crate::types::{Applied, LogId, StoredMembership};
 use crate::{StorageError, StorageOptions};
 
-/// Threads that read the state at a time. More of them would not make a disk faster, and all of them hang if
-/// the disk hangs.
+/// The most threads that may read the state at once. More threads would not make a disk faster, and all of them hang if the disk
+/// hangs.
 pub(crate) const READ_THREADS_MAX_COUNT: usize = 16;
 
 /// The most entries that are applied directly in an async task. Applying them takes less than a millisecond.
@@ -88,8 +88,7 @@ pub const STATE_FILE: &str = "state.redb";
 pub(crate) const NEW_STATE_FILE: &str = "state.redb.new";
 pub const SNAPSHOT_DIR: &str = "snapshots";
 
-/// Opens the state in a data directory, or begins an empty one. The directory must be this process's
-/// alone.
+/// Opens the state in a data directory, or creates an empty state. No other process may use the directory.
 ///
 /// # Errors
 /// If the directory cannot be used, or holds a state that is corrupt or not Aspen's.
@@ -122,7 +121,7 @@ pub fn in_memory(watermarks: Arc<Watermarks>) -> StateMachine {
     open_on(disk.mount(), dir, StorageOptions::default(), watermarks).expect("the disk is empty and works")
 }
 
-/// Opens a state as if it were too large to be verified completely at the open.
+/// Opens a state without verifying the whole file first, as happens with a large state.
 #[cfg(test)]
 pub(crate) fn open_unchecked(
     dir: &Path,
@@ -132,7 +131,7 @@ pub(crate) fn open_unchecked(
     OpenStore::open(Arc::new(RealDisk), dir, options, watermarks, 0).map(StateMachine::new)
 }
 
-/// The store with the threads that work on it. Dropping it ends them and closes the store.
+/// The store, together with its background threads. Dropping this value stops the threads and closes the store.
 #[derive(derive_more::Deref)]
 pub(crate) struct OpenStore {
     // The threads for checkpoints and defragmentation. Both stop before the store is closed.
@@ -154,26 +153,30 @@ pub(crate) struct Store {
     summary: PublishedSummary,
     leases: Arc<LeaseClock>,
     pub(super) clock: ClusterClock,
-    /// Admitted nodes, join tickets, users and roles, copied into memory: handshakes and authorization must not wait for the disk.
-    /// Each write asks for the cluster's version, so the version is kept beside the copy once it has been read from there.
+    /// An in-memory copy of the admitted nodes, join tickets, users and roles, so that handshakes and authorization never wait
+    /// for the disk. The `OnceLock` caches the cluster version that is stored in the copy, because every write needs that
+    /// version.
     admissions: RwLock<(Tables, OnceLock<ClusterVersion>)>,
     sizes: Arc<Sizes>,
     space: RwLock<Arc<Space>>,
     /// Starts a checkpoint early when many changes are only in memory.
     trigger: Arc<Trigger>,
-    /// The open file. It is replaced when a snapshot is installed, and by a smaller copy.
+    /// The state's open database file. Installing a snapshot or defragmenting replaces it.
     handle: RwLock<Arc<Handle>>,
-    /// What readers see: the tables after the last batch, and their revisions once a task has read them.
+    /// The tables that readers see, as of the last applied batch. The `OnceLock` caches their range of readable revisions after
+    /// its first use.
     tables: RwLock<(Tables, OnceLock<Revisions>)>,
     views: Views,
-    /// Held while views are moved, so that none returns to older tables; taken after `checkpointer` and before `writer`.
+    /// Held while the readers' views are switched to the newest tables, so that a concurrent switch cannot set a view back to
+    /// older tables. Taken after `checkpointer` and before `writer`.
     moving_views: Mutex<()>,
     censuses: Censuses,
-    /// Held while entries are applied. The published summary and tables change only under this lock.
+    /// Held while entries are applied. The tables and the summary that readers see change only under this lock.
     writer: Mutex<TableWriter>,
     /// Held while the file is written or replaced; taken before `writer`.
     checkpointer: Mutex<Checkpointer>,
-    /// Held while a snapshot is written, and while a checkpoint takes its place; taken before `checkpointer`.
+    /// Held while a snapshot file is written, and while a checkpoint is made Raft's snapshot in place of a file. Taken before
+    /// `checkpointer`.
     snapshotting: Mutex<()>,
     /// The database that is being built from a snapshot. Held while its file is changed or renamed; taken before `checkpointer`.
     installing: Mutex<Option<NewDatabase>>,
@@ -202,7 +205,7 @@ impl OpenStore {
             match store.checkpoint_within(Duration::from_millis(CHECKPOINT_LOG_WAIT_MS)) {
                 Ok(true) => {}
                 Ok(false) => warn!("checkpoint deferred: the log is not yet synced up to the applied index"),
-                // The alarm, which stops the node, is raised already.
+                // The failure has already raised the alarm that makes the node exit, so it is only logged here.
                 Err(error) => error!(%error, "checkpoint failed"),
             }
             store.allocate_emergency_reserve();
@@ -299,18 +302,18 @@ impl Store {
         &self.snapshots
     }
 
-    /// A throttle for background work that begins now.
+    /// Creates the throttle that inserts pauses into background work. Call it when the work begins.
     pub(crate) fn throttle(&self) -> Throttle {
         Throttle::begin(self.watermarks.clone(), self.sizes.clone()).within(self.space().spare_bytes())
     }
 
-    /// A throttle for background work that copies the state. The copy's size is subtracted from the disk space into which the state may
-    /// grow while the work pauses.
+    /// Creates the throttle for background work that copies the state. A throttle limits its pauses by the disk space into which
+    /// the state may grow meanwhile. This one subtracts the copy's size from that space.
     fn throttle_of_copy(&self) -> Throttle {
         self.throttle().within(self.space().spare_bytes().saturating_sub(self.last_file_bytes()))
     }
 
-    /// Sets the disk space that limits background work.
+    /// Gives the store the tracker of free disk space, which limits background work.
     pub(super) fn keep_within(&self, space: Arc<Space>) {
         *self.space.write().unwrap_or_else(PoisonError::into_inner) = space;
     }
@@ -338,12 +341,14 @@ impl Store {
         self.with_alarm(|| read(&self.tables()))
     }
 
-    /// A view of the newest state. While there is memory for it, compactions within `lifetime` do not remove the revisions from `oldest` on.
+    /// Opens a view of the newest state, in which the revisions from `oldest` on stay readable even if they are compacted. That
+    /// protection lasts for `lifetime`, and only while there is enough memory for it.
     pub(crate) fn view(&self, oldest: Revision, lifetime: Duration) -> View {
         self.views.open(self.tables(), oldest, Some(tokio::time::Instant::now() + lifetime))
     }
 
-    /// The memory that the changes since the last checkpoint leave to views.
+    /// The memory that views may use to keep old tables alive. Views share one limit with the changes since the last checkpoint,
+    /// and get what those changes do not use.
     fn room_for_views(&self, writer: &TableWriter) -> usize {
         self.options.changes_max_bytes().saturating_sub(writer.unsaved_bytes())
     }
@@ -357,7 +362,7 @@ impl Store {
         self.sizes.applied_bytes.load(Ordering::Relaxed)
     }
 
-    /// Counts bytes of requests that are applied.
+    /// Adds `bytes` to the total size of the applied requests.
     pub(crate) fn count_applied(&self, bytes: usize) {
         self.sizes.applied_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
@@ -377,8 +382,11 @@ impl Store {
         })
     }
 
-    /// Updates the admissions and the lease clock after a batch, and publishes it. A failure here fails the
-    /// batch, because a checkpoint would otherwise write entries that lie beyond the published index.
+    /// Finishes an applied batch: updates the in-memory copy of the access data (`admissions`) and the lease timers, and makes
+    /// the batch visible to readers.
+    ///
+    /// If an update fails, the whole batch fails. Otherwise a checkpoint would write entries beyond the applied index that
+    /// readers see.
     fn finish_batch(
         &self,
         writer: &mut TableWriter,
@@ -410,7 +418,7 @@ impl Store {
         })
     }
 
-    /// Reads one page. It may block on the disk.
+    /// Reads one page of the keys in the requested range. It may block on the disk.
     pub(crate) fn read(
         &self,
         request: &RangeRequest,
@@ -472,7 +480,7 @@ impl Store {
         self.checkpointer().stop();
     }
 
-    /// Runs `work`, and raises the alarm if it finds corruption or a disk failure. A panic counts as
+    /// Runs `work`. If it finds corruption or a disk failure, raises the alarm that makes the node exit. A panic counts as
     /// corruption of the database.
     fn with_alarm<T>(&self, work: impl FnOnce() -> Result<T, StateError>) -> Result<T, StateError> {
         catch_panic(work).map_err(|error| self.raise_alarm_for(error))
@@ -506,7 +514,8 @@ impl Store {
         self.tables.read().unwrap_or_else(PoisonError::into_inner).0.clone()
     }
 
-    /// The newest tables and their revisions, for an async task: a read that needs the disk fails with `StateError::NotInMemory`.
+    /// Returns the newest tables and their range of readable revisions, for use in an async task. These tables never block: a
+    /// read that needs the disk fails with `StateError::NotInMemory`.
     fn tables_in_memory(&self) -> Result<(Tables, Revisions), StateError> {
         let (tables, known) = &*self.tables.read().unwrap_or_else(PoisonError::into_inner);
         let tables = tables.in_memory();
@@ -518,7 +527,7 @@ impl Store {
         Ok((tables, revisions))
     }
 
-    /// Ignores poisoning, because a panic under this lock raises the alarm, which stops the node.
+    /// Locks the table writer. Poisoning is ignored, because a panic under this lock raises the alarm, which stops the node.
     fn writer(&self) -> MutexGuard<'_, TableWriter> {
         self.writer.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -530,8 +539,8 @@ impl Store {
     /// Makes the applied changes visible to readers, and starts a checkpoint early if many changes are only in memory.
     fn publish(&self, writer: &TableWriter, summary: StateSummary, admissions: Option<Tables>) {
         self.publish_tables(writer);
-        // The admissions are published before the summary, which has the applied index, because a task that waits for
-        // that index reads them next.
+        // Publish `admissions` before the summary, which contains the applied index. A task that has waited for that index reads
+        // `admissions` next, and must find them up to date.
         if let Some(admissions) = admissions {
             *self.admissions.write().unwrap_or_else(PoisonError::into_inner) = (admissions, OnceLock::new());
         }
@@ -561,8 +570,8 @@ impl Store {
         *self.handle.write().unwrap_or_else(PoisonError::into_inner) = handle;
     }
 
-    /// Syncs the rename that has replaced `old`. If the sync fails, `old` is never closed: closing truncates
-    /// the file, and a power cut may undo the rename.
+    /// Syncs the directory after a new file was renamed over the file of `old`. If the sync fails, `old` is leaked instead of
+    /// closed: closing would truncate the old file, which a power cut may bring back by undoing the rename.
     fn sync_replacement(&self, old: Arc<Handle>) -> io::Result<()> {
         self.disk.sync_dir(disk::parent(&self.path)).inspect_err(|_| std::mem::forget(old))
     }

@@ -1,7 +1,8 @@
-//! Watches, which report each change in a range of keys once and in order.
+//! Implements watches, which report each change in a range of keys once and in order.
 //!
-//! One thread reads the applied changes, and puts them into the inboxes of the registered watches. A watch whose client does not keep up,
-//! or that begins at an old revision, is not registered. It reads the history at its client's speed, and registers once it has caught up.
+//! A watch gets its changes in one of two ways. If it is up to date, it is registered: one thread reads the applied changes, and
+//! puts them into the inboxes of all registered watches. A watch that begins at an old revision, or whose client does not keep
+//! up, is not registered. It reads the history at its client's speed, and registers once it has caught up.
 //!
 //! # Invariants
 //! - A watch gets all changes of one revision together.
@@ -75,7 +76,7 @@ impl Watched {
 /// What a stream of watches reports to its client.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Notification {
-    /// The next events of a watch. With them, it has reported all changes up to `up_to`.
+    /// The next events of the watch `id`. With these events, the watch has reported all changes up to the revision `up_to`.
     Changes { id: i64, events: Vec<Event>, up_to: Revision },
     /// The next revision of a watch has too many events to be held at once. The caller reads them with [`WatchStream::chunks`] before it
     /// asks for the next notification, and removes the watch if that fails.
@@ -90,7 +91,8 @@ pub enum Notification {
 pub(crate) struct WatchedState {
     state: Arc<OpenStore>,
     registry: Mutex<Registry>,
-    /// Whether a thread is delivering changes to the inboxes.
+    /// Counts the open watches: each holds a clone of this `Arc`. The registry cannot count them, because watches that are
+    /// catching up from the history are not registered.
     is_delivering: AtomicBool,
     /// Wakes the streams that wait for progress, whenever more revisions have been delivered.
     notified: Notify,
@@ -132,8 +134,8 @@ impl Deref for WatchedState {
 struct Registry {
     /// The changes up to this revision have been delivered to all registered watchers.
     seen: Revision,
-    /// The revision up to which the delivering thread may have read changes without their previous values. A new watcher that wants those
-    /// values can register only for later revisions.
+    /// The newest revision that the delivering thread has begun to read. That thread reads previous values only if a registered
+    /// watcher wants them. So a new watcher that wants previous values can register only for later revisions.
     reading: Revision,
     watchers: HashMap<u64, Watcher>,
     index: Index<u64>,
@@ -150,7 +152,8 @@ struct Watcher {
 
 /// Starts a thread that delivers the applied changes, unless such a thread is running or no watch is registered.
 pub(crate) fn notify(state: &Arc<WatchedState>) {
-    // Applying must not wait for the lock. If the lock is taken, the delivering thread checks whether there are watches.
+    // This runs after entries are applied, and must not wait for the registry's lock. If the lock is taken, assume that there
+    // are watches: the delivering thread checks again.
     let is_unwatched = state.registry.try_lock().is_ok_and(|registry| registry.watchers.is_empty());
     if is_unwatched || state.is_delivering.swap(true, Ordering::AcqRel) {
         return;
@@ -180,7 +183,8 @@ impl WatchedState {
 
     /// Delivers the next changes to the inboxes. Returns whether there may be more.
     fn deliver_next(&self) -> Result<bool, StateError> {
-        // The summary is published after the tables, so the tables that are read below have this revision.
+        // A revision is published in the summary only after its tables are published. So the tables that are read below include
+        // `newest`.
         let newest = self.summary().revision();
         let from = {
             let mut registry = self.registry();
@@ -190,7 +194,8 @@ impl WatchedState {
             registry.reading = newest;
             registry.seen.next()
         };
-        // Even changes that no watch wants are read, because a watch that needs no previous values may register before the delivery.
+        // Read all changes, even those that no watch wants now. A new watch that needs no previous values may still register for
+        // them before they are delivered.
         let interest = |change: Candidate<'_>| {
             if self.registry().wants_previous(change) { Interest::EventAndPrevious } else { Interest::Event }
         };
@@ -260,7 +265,8 @@ impl Registry {
 
     /// Puts changes into the inboxes of their watchers. Returns the inboxes that were empty, whose streams must be woken.
     ///
-    /// If the list that pairs one revision's changes with their watchers exceeds `list_max_bytes`, all watchers read the history instead.
+    /// For each revision, it builds a list of pairs of a change and a watcher that wants the change. If that list exceeds
+    /// `list_max_bytes`, all watchers are unregistered, and read the history instead.
     fn deliver(&mut self, changes: &[Changed], up_to: Revision, list_max_bytes: usize) -> Vec<Arc<Inbox>> {
         let mut filled = Vec::new();
         for of_revision in changes.chunk_by(|left, right| left.at.revision == right.at.revision) {
@@ -295,8 +301,8 @@ impl Registry {
         filled
     }
 
-    /// Sends each watcher the span that it must read of a revision that is too large for memory. Returns the inboxes whose streams must be
-    /// woken.
+    /// Delivers a revision that is too large for memory. Instead of events, each watcher gets the span of changes that it must
+    /// read itself. Returns the inboxes whose streams must be woken.
     fn deliver_large(&mut self, revision: Revision, spans: &Spans, retained: &View) -> Vec<Arc<Inbox>> {
         let mut filled = Vec::new();
         let mut behind = Vec::new();

@@ -1,14 +1,14 @@
 //! The files that the log's writer owns: the current segment, and the files that will become segments.
 //!
-//! A new file is filled with zeros, and is reused once all of its entries are purged. So a sync never has to
-//! update the file's length or allocate its blocks. While writes are large, writing the zeros costs more than
-//! it saves, so a new file's space is only allocated.
+//! A new file is filled with zeros, and is reused once all of its entries are purged. So a sync never has to update the file's
+//! length or allocate its blocks. While writes are large, writing the zeros costs more than it saves, so a new file's space is
+//! only allocated.
 //!
 //! # Invariants
-//! - A write that does not fit goes to the next segment. First that segment's header is synced, and then a
-//!   `Close` record in the current segment.
-//! - The next segment is made while no change waits, [`FILL_STEP_BYTES`] at a time, or between two writes if changes
-//!   come without a pause. If a write waits for it, the rest is filled with one sync.
+//! - A write that does not fit goes to the next segment. Before that, the next segment's header is synced, and then a `Close`
+//!   record in the current segment.
+//! - The next segment is prepared in steps of [`FILL_STEP_BYTES`] while the writer is idle. If the writer is never idle, the
+//!   steps run between writes. If a write is waiting for the segment, the rest of the file is filled with a single sync.
 //! - Segments are small while the log is short, and on a small disk.
 
 use std::io;
@@ -39,18 +39,20 @@ const SEGMENT_MAX_BYTES: u64 = if IS_TEST { 64 << 10 } else { 16 << 20 };
 /// A segment takes at most the free disk space divided by this number.
 const SEGMENT_ROOM_DIVISOR: u64 = 32;
 
-/// A segment is made before it is needed only if this many times its length are free.
+/// A segment is prepared ahead of time only if the free disk space is at least this many times the segment's length.
 const SEGMENT_ROOM_FACTOR: u64 = 8;
 
-/// Bytes that are filled with zeros and synced at once. A change that comes meanwhile has to wait.
+/// Bytes of a new file that are filled with zeros and synced in one step. A change to the log that arrives during a step has to
+/// wait for it.
 const FILL_STEP_BYTES: u64 = if IS_TEST { 16 << 10 } else { 256 << 10 };
 
-/// If writes are at least this long on average, a new file is allocated instead of filled with zeros. The zeros would
-/// double the bytes that the log writes, and the metadata that a sync must then update is small beside such a write.
+/// If the log's writes are at least this long on average, a new file is allocated instead of filled with zeros. The zeros would
+/// double the bytes that the log writes. Without them, a sync must also update the file's metadata, but that costs little
+/// compared with such a long write.
 const LARGE_WRITE_BYTES: u64 = 16 << 10;
 
-/// Writes that the moving average spans. After one value of the largest size, 30 small writes bring the
-/// average below `LARGE_WRITE_BYTES` again.
+/// The number of writes that the moving average of write lengths spans. After a write with a value of the maximum size, 30 small
+/// writes bring the average below `LARGE_WRITE_BYTES` again.
 const MEAN_WRITES_COUNT: u64 = 16;
 
 /// The most files of purged segments that are kept for reuse, which saves filling a new file with zeros. With the default settings, the log
@@ -85,8 +87,8 @@ pub(super) struct Files {
     /// Whether the next segment was deferred for lack of disk space or file descriptors. The writer tries
     /// again later.
     is_next_deferred: bool,
-    /// The maximum length of the next file. It is lowered after a file did not fit, however much space the
-    /// system reports as free.
+    /// The maximum length of the next segment's file. It is lowered after a file did not fit onto the disk, regardless of how
+    /// much free space the system reports.
     next_max_bytes: u64,
     /// The highest number in a file's name.
     last_file_number: u64,
@@ -95,8 +97,8 @@ pub(super) struct Files {
     _lock: DirLock,
 }
 
-/// Reports each sync to the sync monitor while a segment is prepared, so that several syncs are not mistaken
-/// for one stalled sync.
+/// Reports progress to the monitor that detects stalled syncs. Preparing a segment takes several syncs, which the monitor would
+/// otherwise mistake for one stalled sync.
 #[derive(Default)]
 struct SyncReporter(Option<Arc<Watermarks>>);
 
@@ -200,14 +202,15 @@ impl Files {
         Ok((files, catalog))
     }
 
-    /// Reports the steps of long writes to the monitor of syncs.
+    /// Makes long writes report each of their steps to the monitor that detects stalled syncs.
     pub(super) fn watched_by(self, watermarks: Arc<Watermarks>) -> Self {
         Self { sync_reporter: SyncReporter(Some(watermarks)), ..self }
     }
 
-    /// Rewrites the last write from its verified bytes, and adds a commit marker. The previous process may
-    /// have died before its sync, or because the sync failed. After a failed sync, the page cache may hold
-    /// bytes that never reach the disk.
+    /// Writes the log's last write to disk again, from the bytes that were verified at startup, and adds a commit marker after it.
+    ///
+    /// That write may not be durable: the previous process may have died before syncing it, or because the sync failed. After a
+    /// failed sync, the page cache may hold bytes that never reach the disk.
     fn rewrite_last_write(&mut self, catalog: &LogCatalog, last: &LastWrite) -> io::Result<()> {
         in_place(&*self.disk, &self.dir, || last.segment.file.write_all_at(last.begins, &last.bytes))?;
         last.segment.file.sync_data()?;
@@ -311,18 +314,19 @@ impl Files {
         self.at
     }
 
-    /// Takes the segments that the log has moved on to since the last call.
+    /// Returns the segments that the log has begun to write to since the last call.
     pub(super) fn take_begun(&mut self) -> Vec<Arc<Segment>> {
         std::mem::take(&mut self.begun)
     }
 
-    /// Whether the next segment should be prepared now: it does not exist yet, and was not deferred.
+    /// Whether the next segment should be prepared now: it does not exist yet, and was not deferred for lack of disk space or
+    /// file descriptors.
     pub(super) fn wants_next(&self) -> bool {
         self.next.is_none() && !self.is_next_deferred
     }
 
-    /// Whether the next segment must be filled between writes, because the current segment may otherwise be
-    /// full before the next one is ready.
+    /// Whether the preparation of the next segment can no longer wait until the writer is idle, because the current segment may
+    /// be full before then. Its steps must then run between writes.
     pub(super) fn is_next_late(&self) -> bool {
         let left = self.unfinished.as_ref().map_or(self.current.length, |new| new.length - new.filled);
         self.wants_next() && 2 * left > self.current.length - self.at
@@ -333,9 +337,11 @@ impl Files {
         self.is_next_deferred = false;
     }
 
-    /// Does one step of preparing the next segment. A new file holds at least `least_bytes`, while a spare
-    /// file may be shorter. A file that does not fit onto the disk is removed. If the segment is needed now,
-    /// a spare file, a short file and the emergency reserve are tried before the error is returned.
+    /// Does one step of preparing the next segment. A new file is at least `least_bytes` long, but a reused file may be shorter.
+    ///
+    /// If the file does not fit onto the disk, it is removed. If a write is waiting for the segment, the next steps then try a
+    /// reused file, a shorter file, and the space of the emergency reserve. The error is returned only when none of these is
+    /// left.
     pub(super) fn prepare(&mut self, least_bytes: u64, need: Need) -> io::Result<()> {
         let full = match self.step(least_bytes, need) {
             Err(error) if disk::is_full(&error) => error,
@@ -427,8 +433,8 @@ pub(super) enum Need {
     Later,
 }
 
-/// Overwrites bytes of a segment. A copy-on-write file system needs space for that, so on a full disk the emergency
-/// reserve is freed and the write is repeated.
+/// Runs `write`, which overwrites existing bytes of a segment. A copy-on-write file system needs free space even for that. So if
+/// the disk is full, this frees the space that was allocated as an emergency reserve, and repeats the write.
 fn in_place(disk: &dyn Disk, dir: &Path, write: impl Fn() -> io::Result<()>) -> io::Result<()> {
     disk::with_room(write, || disk.free_emergency_reserve(disk::parent(dir)))
 }
@@ -462,9 +468,9 @@ impl Unfinished {
         Self { path: path.clone(), file: Arc::clone(file), length: *length, filled: *length }
     }
 
-    /// Marks the file as unused, so that the next start does not read its records. The scrub skips spare
-    /// files, and corruption in them must not stop the node. The header is not synced: if it is lost, the
-    /// next start only reads the file needlessly.
+    /// Marks the file of a purged segment as unused in its header, so that the next start does not read its records. The scrub
+    /// does not check such spare files, and corruption in them must not stop the node. The header is not synced: if it is lost,
+    /// the next start only reads the file needlessly.
     fn retired(self) -> io::Result<Self> {
         self.file.write_all_at(0, &self.header(Header::UNUSED).encode())?;
         Ok(self)
@@ -486,7 +492,8 @@ impl Unfinished {
         Ok(())
     }
 
-    /// Allocates all that is not filled yet, or fills a part if the file system cannot allocate.
+    /// Allocates disk space for the rest of the file, without writing zeros. If the file system does not support that, fills the
+    /// next part with zeros instead.
     fn allocate(&mut self, need: Need) -> io::Result<()> {
         match self.file.allocate(self.filled, self.length - self.filled) {
             Err(error) if error.kind() == io::ErrorKind::Unsupported => return self.fill(need),

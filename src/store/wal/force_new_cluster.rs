@@ -1,4 +1,4 @@
-//! Appends a membership to a stopped node's log that makes this node the only member.
+//! Makes a stopped node the only member of its cluster, by appending a membership entry to its log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
@@ -24,9 +24,9 @@ pub(crate) struct Ends<'s> {
     pub(crate) applied: Option<LogId>,
 }
 
-/// Atomically appends an entry that makes `node_id` the only member, followed by `requests`, and stores a
-/// vote for their term. That term is above all terms in the log and the previous vote. Returns the ID of the
-/// membership entry.
+/// Appends a membership entry that makes `node_id` the only member, followed by `requests`. These entries get a new term, which
+/// is above all terms in the log and that of the stored vote. A vote for the new term is stored in the same atomic write.
+/// Returns the ID of the membership entry.
 pub(crate) fn append_sole_member(
     path: &Path,
     ends: Ends<'_>,

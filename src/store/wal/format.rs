@@ -43,8 +43,8 @@ const PAGE_BYTES: u64 = 4096;
 /// The length of a record's frame, which holds its length, checksum and kind.
 const FRAME_BYTES: usize = 9;
 
-/// The length of the fields of a head that precede the committed ID: the process and the length of the
-/// records.
+/// The length of the two fixed-size fields that begin a write's head: the random number of the writing process, and the length
+/// of the records. The committed ID follows them.
 const HEAD_FIXED_BYTES: usize = 12;
 
 const MAGIC: [u8; 8] = *b"aspenlog";
@@ -110,7 +110,7 @@ impl Location {
 /// The header of a segment, which is its first sector.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Header {
-    /// Segments are counted from 1. A file that waits to be used again has [`Self::UNUSED`].
+    /// The segment's sequence number, counted from 1. It is [`Self::UNUSED`] in a file that waits to be reused.
     pub(super) number: u64,
     /// A random number that is generated when the segment begins.
     pub(super) salt: u64,
@@ -229,7 +229,7 @@ impl WriteBuffer {
     }
 
     fn encode<T: Serialize>(&mut self, content: &T) {
-        // `to_extend` would pass a large value through an iterator of single bytes.
+        // Use `to_io`, because postcard's `to_extend` would copy a large value byte by byte, through an iterator.
         postcard::to_io(content, &mut self.bytes).expect("values that are stored always encode into memory");
     }
 
@@ -253,7 +253,8 @@ pub(super) struct Head {
 }
 
 impl Head {
-    /// Reads the head of a write at an offset of a segment, if one begins there. `bytes` has a sector at least.
+    /// Reads the head of the write that begins at `offset` in a segment, or returns `None` if no valid head is there. `bytes`
+    /// begins at that offset, and must be at least one sector long.
     pub(super) fn find(bytes: &[u8], segment_seed: u32, offset: u64) -> Option<Self> {
         let (kind, content) = framed(bytes, segment_seed, offset).ok()?;
         let (fixed, committed) = content.split_at_checked(HEAD_FIXED_BYTES)?;

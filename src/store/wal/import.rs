@@ -16,7 +16,7 @@ pub(crate) struct LogImport {
 }
 
 impl LogImport {
-    /// Begins a log after `purged`, in a directory that holds none.
+    /// Begins a new log whose first entry follows the entry `purged`. The directory `path` must not hold a log yet.
     pub(crate) fn begin(
         disk: &Arc<dyn Disk>,
         path: &Path,

@@ -15,7 +15,7 @@ pub(super) struct LogCatalog {
     /// The log's current vote and bounds, which become the `Start` record of the next segment.
     pub(super) start: Start,
     pub(super) committed: Option<LogId>,
-    /// The locations of consecutive entries, which end before `start.next`.
+    /// The location of each entry, in the order of their indexes and without gaps. The last entry has the index `start.next - 1`.
     entries: VecDeque<Stored>,
     /// The segments, whose numbers are consecutive.
     segments: VecDeque<Arc<Segment>>,
@@ -33,14 +33,15 @@ struct Stored {
 pub(super) type Run = (Arc<Segment>, Vec<Location>);
 
 impl LogCatalog {
-    /// Adds the segment in which the log goes on.
+    /// Adds a new last segment, to which later entries are appended.
     pub(super) fn begin(&mut self, segment: Arc<Segment>) {
         let follows = self.segments.back().is_none_or(|last| last.number + 1 == segment.number);
         assert!(follows, "segments have consecutive numbers");
         self.segments.push_back(segment);
     }
 
-    /// Adds an entry of the last segment. Returns false, and does nothing, if its index is not the next one.
+    /// Records the location of a new entry in the last segment. Returns false, and does nothing, if `index` is not the log's
+    /// next index.
     pub(super) fn append(&mut self, index: u64, location: Location) -> bool {
         let segment = self.segments.back().expect("a log has a segment").number;
         // The first entry of a log that is empty and was never purged may have any index.

@@ -27,8 +27,8 @@ type Receiver = mpsc::Receiver<Queued>;
 #[cfg(madsim)]
 type Receiver = mpsc::UnboundedReceiver<Queued>;
 
-/// Time without writes after which the newest committed ID is written. A node that crashes before then learns that ID
-/// from the leader. The interval is longer in tests, which count the syncs.
+/// How long the writer must be idle before it writes the newest committed ID to disk. A node that crashes before then learns
+/// that ID from the leader. The interval is longer in tests, which count the syncs.
 pub(super) const CHORES_INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 10 } else { 1 });
 
 /// The log was dropped, so no change will come.
@@ -60,7 +60,7 @@ pub(super) fn channel() -> (Sender, Changes) {
 }
 
 impl Changes {
-    /// Takes the changes that fit into one write together with the first one.
+    /// Returns a batch that consists of `first` and as many of the queued changes as fit into the same write.
     fn batch_after(&mut self, first: Queued) -> Vec<Queued> {
         let mut bytes = first.bytes;
         let mut batch = vec![first];
@@ -145,7 +145,8 @@ pub(super) enum LogChange {
         next: u64,
         ack: Ack,
     },
-    /// Removes the entries up to `to`. Nobody waits for it: if a crash undoes it, the log only begins earlier.
+    /// Removes the entries up to `to`. No caller waits until the purge is on disk: if a crash undoes it, the log merely has some
+    /// old entries again.
     Purge {
         to: LogId,
     },

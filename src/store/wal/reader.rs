@@ -24,7 +24,7 @@ use crate::types::{Entry, LogId, TypeConfig, Vote};
 pub(crate) enum Slot {
     /// An entry with this ID. The last purged entry counts too.
     Entry(LogId),
-    /// The index is purged. This is the ID of the last purged entry, which comes after it.
+    /// The entry at the index was purged, and so were later ones. The value is the ID of the last purged entry.
     Before(LogId),
     /// The log ends before the index.
     Beyond,
@@ -47,7 +47,7 @@ impl DiskLogReader {
         DurablePosition { log: state.view.saved_committed, vote: state.view.vote }
     }
 
-    /// The end of the log, whether it is committed or not, and the vote.
+    /// Returns the ID of the log's last entry, whether or not it is committed, together with the vote.
     pub fn end(&self) -> DurablePosition {
         let state = self.shared.lock();
         DurablePosition { log: state.view.last().max(state.view.saved_committed), vote: state.view.vote }
@@ -91,7 +91,8 @@ impl DiskLogReader {
             let range = state.view.clamp(&range);
             let seam = state.view.tail_first().clamp(range.start, range.end);
             let on_disk = state.catalog.locations(&(range.start..seam), max_bytes);
-            // A limited read may end where the in-memory tail begins. The next read continues there.
+            // A read with a size limit that begins on disk does not continue into the entries in memory. The caller's next read
+            // gets those.
             let with_tail = on_disk.is_empty() || max_bytes == usize::MAX;
             let tail =
                 if with_tail { state.view.read_tail(&(seam..range.end), max_bytes) } else { Vec::new() };
@@ -128,8 +129,8 @@ impl RaftLogReader<TypeConfig> for DiskLogReader {
         Ok(state.view.vote)
     }
 
-    /// Refuses a range that begins with purged entries: a follower would get entries that do not
-    /// continue its log.
+    /// Reads a limited batch of entries for replication. Fails if the range begins with purged entries, because a follower would
+    /// otherwise get entries that do not continue its log.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
         let max_bytes = self.shared.lock().memory.log_batch_bytes;
         let entries = self.read(start..end, max_bytes).await?;

@@ -1,12 +1,12 @@
 //! Reads a log from its first record to its last, and distinguishes a torn last write from corruption.
 //!
-//! A write begins only after the previous write was synced. So if a write is not intact and another write
-//! follows it, acknowledged records are corrupt. If no write follows, the power failed during the write,
-//! which was never acknowledged and is ignored. The commit marker (`format`) counts as a following write, so
-//! corruption of the last write is detected too.
+//! A write begins only after the previous write was synced. So if a write is not intact and another write follows it,
+//! acknowledged records are corrupt. If no write follows, the power failed during the write, which was never acknowledged and is
+//! ignored. The last write is followed by a commit marker, an empty write (see `format`), so corruption of the last write is
+//! detected too.
 //!
-//! Each segment but the last ends with a `Close` record, which is on disk before the next segment is written to. So a
-//! missing segment is noticed.
+//! Each segment but the last ends with a `Close` record, which is on disk before the next segment is written to. A `Close`
+//! record without a following segment therefore shows that a segment is missing.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -31,8 +31,8 @@ pub(super) struct Replayed {
     pub(super) unmarked_end: Option<UnmarkedEnd>,
 }
 
-/// The log ends without a commit marker. A torn write cannot be distinguished from a last write that was
-/// overwritten together with its marker.
+/// A warning that the log does not end with a commit marker. Either a crash tore the last write, or the last write was
+/// overwritten together with its marker. The two cases cannot be distinguished.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the log ends abruptly after entry {0}. After a crash or power failure during a write this is expected, and no acknowledged write is lost. Otherwise the end of the log was overwritten, and this node may have lost its last writes: check the disk"

@@ -1,7 +1,7 @@
-//! One segment: a file of a fixed length with a part of the log.
+//! One segment: a file of a fixed length that holds a part of the log.
 //!
-//! The replay at startup, the scrub and the offline checks all read and verify a segment write by write.
-//! Single entries are read by their location.
+//! The replay at startup, the scrub and the offline checks all read a segment sequentially, and verify each write in it. Single
+//! entries are read by their location.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use crate::files::corruption::{FaultLocation, Kind, StorageFault};
 use crate::files::disk::DiskFile;
 use crate::types::Entry;
 
-/// Bytes that are read before a write's length is known. Most writes are shorter.
+/// The size of the first read of a write, whose length is not known until its head is read. Most writes are shorter than this.
 const READ_FIRST_BYTES: u64 = 4096;
 
 /// Bytes read at once, unless one write or record is longer.
@@ -100,8 +100,8 @@ impl Segment {
         Ok(Ok(Write { bytes, head, records, end: head.end(at) }))
     }
 
-    /// The offset of the first write that begins after `at`. If there is one, the write at `at` had been
-    /// synced.
+    /// Searches for the first write that begins after `at`, and returns its offset. If there is one, the write at `at` had been
+    /// synced, because a write begins only after the previous one is on disk.
     pub(super) fn next_write_after(&self, at: u64) -> Result<Option<u64>, StorageFault> {
         let mut from = at + SECTOR_BYTES;
         while from < self.length {

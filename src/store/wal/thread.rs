@@ -28,8 +28,8 @@ impl Running {
         Ok(Self { thread: Some(thread) })
     }
 
-    /// Runs a writer until the log is dropped or a write fails. Each turn that syncs takes the time that the simulated disk
-    /// takes.
+    /// Runs a writer as a task, until the log is dropped or a write fails. Each step of the writer that syncs is delayed by the
+    /// simulated disk's sync time.
     #[cfg(madsim)]
     pub(super) fn start(
         mut writer: Writer,

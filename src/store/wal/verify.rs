@@ -57,7 +57,7 @@ impl VerifiedLog {
         if damage.is_empty() { Ok(verified) } else { Err(damage) }
     }
 
-    /// Entries of a range, as many as go into one batch, one at least.
+    /// Reads the entries in `range`, as many as fit into one batch, but at least one.
     pub(crate) fn entries(&self, range: Range<u64>) -> Result<Vec<Entry>, StorageFault> {
         let (first, next) = (self.catalog.first(), self.catalog.start.next);
         let start = range.start.clamp(first, next);

@@ -1,11 +1,12 @@
-//! The log as its callers see it: bounds, vote, and the newest entries in memory.
+//! The in-memory view of the log, which is what its callers see: the range of indexes, the vote, and the newest entries.
 //!
-//! A call changes the view at once, and the disk follows. A vote, however, enters the view only once it is on disk.
-//! Every read is limited to the view, so that an entry which was truncated or purged is never read back from a disk that lags behind.
+//! A call changes the view at once, and the disk follows. A vote, however, enters the view only once it is on disk. Every read
+//! is limited to the view's range of indexes, so that an entry which was truncated or purged is never read back from a disk that
+//! lags behind.
 //!
 //! # Invariants
-//! The log holds the indexes `first..next` without a hole. The tail is the end of that range and holds at least every entry
-//! that is not on disk yet. Entries that are on disk are dropped from its front.
+//! The log holds the indexes `first..next` without a hole. The entries at the end of that range, called the tail, are kept in
+//! memory. The tail includes every entry that is not on disk yet. Entries that are on disk are dropped from its front.
 
 use std::collections::VecDeque;
 use std::io;
@@ -73,8 +74,8 @@ impl From<LogError> for io::Error {
     }
 }
 
-/// Where the log ended after a write, and how many truncations came before. A write from before a truncation says nothing
-/// about the entries after it.
+/// Where the log ended after a write, together with the number of truncations before that write. The number shows whether the
+/// position is outdated: after another truncation, the same indexes may hold other entries, which the write did not put on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Position {
     epoch: u64,
@@ -239,7 +240,7 @@ impl LogView {
         }
     }
 
-    /// Records that the log is on disk up to `position`, unless it was truncated since.
+    /// Records that the log is on disk up to `position`. Does nothing if the log was truncated after `position` was taken.
     pub(crate) fn set_flushed(&mut self, position: Position) {
         if position.epoch == self.epoch {
             assert!(position.next <= self.next, "the disk holds no more than the view");
@@ -247,7 +248,7 @@ impl LogView {
         }
     }
 
-    /// The committed ID, if its entry lies before `position` and the log was not truncated since.
+    /// Returns the committed ID, if its entry lies before `position` and the log was not truncated after `position` was taken.
     pub(crate) fn committed_within(&self, position: Position) -> Option<LogId> {
         let same_epoch = position.epoch == self.epoch;
         self.committed.filter(|committed| same_epoch && committed.index < position.next)

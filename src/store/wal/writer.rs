@@ -1,8 +1,8 @@
-//! The writer of the log files: puts all changes that have gathered on disk with one write and one sync, then answers
-//! them.
+//! The writer of the log's files. It puts all queued changes on disk with one write and one sync, and then reports the result to
+//! the callers that wait for them.
 //!
 //! # Invariants
-//! Every change that has an answer gets it exactly once: after the sync of the write that holds the change, or with the
+//! A caller that waits for a change gets exactly one answer: success after the write that holds the change is synced, or the
 //! failure that ended the writer.
 
 use std::io;
@@ -76,7 +76,8 @@ impl Writer {
         !self.files.is_unmarked() || next.as_ref().is_ok_and(|batch| !batch.is_empty())
     }
 
-    /// Writes a batch or, if it is empty, does one step of idle work. Breaks once the log was dropped or a write has failed.
+    /// Does one step of the writer: writes the batch in `next`, or does one piece of idle work if the batch is empty. Returns
+    /// `Break` once the log was dropped or a write has failed.
     pub(super) fn turn(
         &mut self,
         next: Result<Vec<Queued>, LogDropped>,
@@ -100,8 +101,8 @@ impl Writer {
             self.fail(batch, changes, &error);
             return ControlFlow::Break(());
         }
-        // The newest append is answered first, because its answer includes the older ones. openraft would pass on the
-        // oldest at once, and wait a millisecond or two before it looks for the next.
+        // Report the newest append as flushed first, which implies that the older ones are flushed too. In the other order,
+        // openraft would handle the oldest at once, and then wait a millisecond or two before it looks for the next.
         for queued in batch.into_iter().rev() {
             queued.change.answer(Ok(()));
         }
@@ -122,7 +123,7 @@ impl Writer {
         self.shared.lock().view.committed_within(self.position).max(self.committed)
     }
 
-    /// Writes a batch, and publishes it once it is on disk.
+    /// Writes and syncs a batch, and then records in the shared state that the batch is on disk.
     fn write(&mut self, batch: &[Queued]) -> io::Result<()> {
         let committed = self.newest_committed();
         let end = batch.last().expect("a batch is not empty").position;
@@ -207,12 +208,11 @@ impl Writer {
         Ok(())
     }
 
-    /// Answers the batch, all queued changes and all later ones with the failure.
+    /// Reports `failure` as the result of the changes in `batch`, of all queued changes, and of all later ones.
     fn fail(&self, batch: Vec<Queued>, changes: &mut Changes, failure: &io::Error) {
         let failure: Arc<str> = format!("{}: {failure}", self.shared.path.display()).into();
         error!(%failure, "a write to the log failed; the log accepts no more writes");
-        // Nothing is queued after the failure is set, so the queue is empty permanently once it is drained
-        // below.
+        // No change can be queued once `failure` is set. So the queue stays empty after it is drained below.
         self.shared.lock().failure = Some(Arc::clone(&failure));
         self.shared.drained.notify_waiters();
         for queued in batch.into_iter().chain(changes.drain()) {

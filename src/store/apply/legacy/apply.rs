@@ -1,7 +1,11 @@
-//! Applies a command of release 0.1.0 to today's tables, by the rules of that release.
+//! Applies a command of release 0.1.0 to the current tables, by the rules of that release.
 //!
-//! Its clients were told what those rules decided: a delete and a range are cut at their limits, a transaction may write
-//! a key twice, `not_equal` holds for an absent value, and the first write has revision 1.
+//! The old rules must be kept, because clients have already received the results that they produced:
+//!
+//! - A delete or a range that exceeds its limit is cut short.
+//! - A transaction may write a key twice.
+//! - `not_equal` holds for an absent value.
+//! - The first write has revision 1.
 
 use std::cmp::Ordering;
 
@@ -25,10 +29,11 @@ use crate::mvcc::sessions::Answer;
 use crate::mvcc::table::Table;
 use crate::mvcc::tables::Tables;
 
-/// The version of a migrated cluster. Every program that can apply the old commands supports it.
+/// The cluster version of a cluster that was migrated from release 0.1.0. Every build that can apply the old commands supports
+/// this version.
 pub(crate) const MIGRATED_VERSION: ClusterVersion = ClusterVersion::SECOND;
 
-// What one transaction could read and delete, in all its operations together.
+// The limits of release 0.1.0 on what one transaction may read and delete, in all its operations together.
 const READ_MAX_BYTES: usize = 1024 * 1024;
 const DELETE_MAX_KEYS: usize = 10_000;
 const DELETE_MAX_BYTES: usize = 64 * 1024 * 1024;
@@ -44,7 +49,8 @@ struct Budget {
     delete_bytes: usize,
 }
 
-/// Applies a command. The inner result is the client's; the outer one says that the store is broken.
+/// Applies a command of release 0.1.0. The inner result, `Answer`, is the reply or refusal for the client. An outer error means
+/// that the store is broken.
 pub(crate) fn apply(applier: &mut Applier<'_>, command: &Command) -> Result<Answer, StateError> {
     if is_unwritten(applier)? {
         applier.head.revisions.current = Revision(0);
@@ -61,8 +67,8 @@ pub(crate) fn apply(applier: &mut Applier<'_>, command: &Command) -> Result<Answ
     Ok(answer)
 }
 
-/// Whether the old release would be at revision 0. Such a store is stored as today's empty one, at revision 1, so that a
-/// new member can apply the old log from its first entry.
+/// Whether nothing has been written yet, so that release 0.1.0 would be at revision 0. Such a store is represented like an empty
+/// store of the current release, which is at revision 1. That lets a new member apply the old log from its first entry.
 fn is_unwritten(applier: &Applier<'_>) -> Result<bool, StateError> {
     let (revisions, sessions) = (applier.head.revisions, applier.head.sessions);
     Ok(revisions.current == Revision(1)
@@ -184,7 +190,8 @@ fn read_page(
     Ok(OpResult::Range { kvs, more })
 }
 
-/// Tickets and members follow the same rules as today. These commands had no session, so no reply is stored.
+/// Applies an old command about join tickets or members, by the same rules as the current requests. These commands had no
+/// session, so no reply is stored.
 fn admit(applier: &mut Applier<'_>, op: &MemberOp) -> Result<WriteReply, Failure> {
     let bytes = Bytes::copy_from_slice;
     let supports = MIGRATED_VERSION.0;

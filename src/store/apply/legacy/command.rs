@@ -145,7 +145,8 @@ pub(crate) enum MemberOp {
     RevokeTicket { id: [u8; 8] },
 }
 
-/// A reply as a session stored it. The errors that a session could store are encoded as they are today.
+/// A reply in the format in which release 0.1.0 stored it in a client's session. The errors that a session could store have the
+/// same encoding in the current release.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct WriteReply {
     pub(crate) revision: Revision,
@@ -209,8 +210,7 @@ impl From<OpResult> for Response {
     }
 }
 
-/// Converts a reply back to the old type. It loses the `more` of a delete, which does not change the encoded
-/// length.
+/// Converts a current reply to the type of release 0.1.0. A delete's `more` flag is lost, which does not change the encoded length.
 impl From<&Reply> for WriteReply {
     fn from(reply: &Reply) -> Self {
         let pair = |kv: &KeyValue| Pair {

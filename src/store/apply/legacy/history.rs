@@ -1,11 +1,12 @@
 //! Compaction by the rules of release 0.1.0.
 //!
-//! That release had one undo record for each change, which held what the key was before. A compaction dropped the oldest
-//! records, a bounded number at a time, and the revision of the last one became the oldest that could be read.
+//! That release had one undo record for each change, which held the key's previous state. A compaction dropped the oldest
+//! records, a bounded number at a time. The revision of the last dropped record became the oldest readable revision.
 //!
 //! # Invariants
-//! The changes after the state's purge position are exactly those that would still have an undo record. The row of any
-//! other change exists only if it set a key, and names no predecessor.
+//! The state's purge position marks the last purged change. The changes after it are exactly those that would still have an undo
+//! record in release 0.1.0. A purged change keeps its row only if it set a key, and that row has no link to the key's previous
+//! change.
 
 use std::ops::Bound;
 
@@ -72,7 +73,8 @@ fn oldest(tables: &Tables, max_count: usize) -> Result<Vec<ChangeId>, StateError
     rows.take(max_count).map(|row| ChangeId::from_key(&row?.0)).collect()
 }
 
-/// Purges one change: removes the value that it replaced and its link to that value. A deletion is removed entirely.
+/// Purges one change. It removes the row of the value that the change replaced, and the change's link to that row. If the change
+/// is a deletion, its own row is removed too.
 fn forget(applier: &mut Applier<'_>, change: ChangeId) -> Result<(), StateError> {
     let row = change.to_key();
     let sealed = applier.tables.get(Table::Changes, &row)?.expect("only a later change removes this one");

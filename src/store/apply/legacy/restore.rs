@@ -1,7 +1,7 @@
-//! The logged steps of a restore by release 0.1.0.
+//! Applies the restore steps that release 0.1.0 wrote to the log.
 //!
-//! They follow today's rules, with two exceptions: the rows of a chunk have no time to live, and raising the revision
-//! drops the history at once.
+//! They follow the current rules, with two exceptions. The rows of a chunk have no time to live. And the step that raises the
+//! store's revision deletes the history of all keys at once.
 
 use aspen_model::{KvError, RestoreId, Revision};
 use bytes::Bytes;
@@ -15,7 +15,7 @@ use crate::files::format::packed::Value;
 use crate::mvcc::encoding::ChangeId;
 use crate::mvcc::head;
 
-// The limits of a row.
+// The limits of one restored key: the length of its name, the length of its value, and its version.
 const KEY_MAX_BYTES: usize = 4 * 1024;
 const VALUE_MAX_BYTES: usize = 1024 * 1024 - 8 * 1024;
 const VERSION_MAX: u64 = 1 << 62;

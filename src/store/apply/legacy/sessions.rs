@@ -1,8 +1,8 @@
-//! Sessions by the rules of release 0.1.0.
+//! Applies writes that release 0.1.0 logged with a session, which keeps a retried write from being applied twice.
 //!
-//! The rules are today's, but the limit on stored replies counted them in the old encoding. That sum decided
-//! which sessions were forgotten, and so which later writes were refused. It is kept in its own row of the
-//! table `meta`.
+//! The current rules apply, except that the limit on stored replies counts their lengths in the encoding of 0.1.0. That total
+//! decided which sessions were forgotten, and so which later writes were refused. The total is kept in its own row of the table
+//! `meta`.
 
 use std::ops::Bound;
 
@@ -23,7 +23,7 @@ pub(crate) const REPLY_BYTES: &[u8] = b"legacy_reply_bytes";
 const SESSIONS_MAX_COUNT: u64 = 10_000;
 const REPLIES_MAX_BYTES: u64 = 64 * 1024 * 1024;
 
-/// Runs a command, unless the session shows that it ran before or may have.
+/// Applies a write by calling `run`, unless its session shows that the write was already applied or may have been.
 pub(crate) fn run_once(
     applier: &mut Applier<'_>,
     tag: &SessionTag,
@@ -51,18 +51,19 @@ pub(crate) fn run_once(
     let answer = run(applier)?;
     applier.store_session(&session.id, session.sequence, revision_before, &answer);
     applier.tables.put_header(Table::Meta, REPLY_BYTES, &(bytes + old_length(&answer)));
-    // The migration also sets `first_stamp` to the oldest session's stamp, and both must give the same rows.
+    // `first_stamp` is where the search for the least recently used session begins. The migration of 0.1.0's data sets it to
+    // that session's stamp, and applying the log must produce the same rows as the migration.
     applier.head.sessions.first_stamp = oldest(applier)?.0;
     Ok(answer)
 }
 
-/// The length of an answer in the old encoding.
+/// The length of a write's reply or error in the encoding of release 0.1.0.
 pub(crate) fn old_length(answer: &Answer) -> u64 {
     let old = answer.as_ref().map(WriteReply::from);
     postcard::experimental::serialized_size(&old).expect("a reply encodes") as u64
 }
 
-/// The length of a session's stored answer in the old encoding.
+/// The length that a session's stored reply has in the encoding of release 0.1.0.
 fn stored_length(tables: &Tables, id: &[u8]) -> Result<u64, StateError> {
     let sealed = tables.get(Table::Sessions, id)?.ok_or_else(|| out_of_order(id))?;
     let ((_, answer), _): ((SessionRow, Answer), _) =
@@ -70,7 +71,7 @@ fn stored_length(tables: &Tables, id: &[u8]) -> Result<u64, StateError> {
     Ok(old_length(&answer))
 }
 
-/// The stamp and the id of the session that was used longest ago.
+/// The least recently used session: its stamp (its position in the order of last use) and its ID.
 fn oldest(applier: &Applier<'_>) -> Result<(u64, Vec<u8>), StateError> {
     let first = applier.head.sessions.first_stamp.to_be_bytes();
     let mut order =

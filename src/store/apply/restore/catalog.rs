@@ -25,11 +25,13 @@ use crate::mvcc::head::{self, Import, RestoredCatalog, Restoring, StagedCatalog}
 use crate::mvcc::table::Table;
 use crate::mvcc::tables::RowBounds;
 
-// A staged user, role or client is a row of `Table::Meta`: this prefix, and its key in `Table::Auth`. It must stay stable.
+// Until a restore commits, each of its users, roles and clients is a row of `Table::Meta`. The row's key is this prefix followed
+// by the key that it will have in `Table::Auth`. The prefix must stay stable.
 const STAGED: &[u8] = b"restoring_auth/";
 const ALL_STAGED: RowBounds<'static> = (Bound::Included(STAGED), Bound::Excluded(b"restoring_auth0"));
 
-/// The most names of skipped users, roles and clients in a restore's report. They fill a few lines of a terminal.
+/// The most names that a restore's report lists of the users, roles and clients that were not restored. That many fill a few
+/// lines of a terminal.
 const SKIPPED_NAMES_MAX_COUNT: usize = 20;
 
 /// A key of [`Table::Auth`] with its encoded message.
@@ -55,8 +57,8 @@ impl Applier<'_> {
         }
         self.stage_auth(part);
         let mut staged = head::load_staged_catalog(self.tables)?.unwrap_or_default();
-        // Only an empty store keeps the backup's revisions. Otherwise its clients may have read other values
-        // at the same revisions.
+        // The restored keys may keep the revisions that they have in the backup only if this store is empty. Otherwise this
+        // store's clients may have read other values at the same revisions.
         if part.keeps_revisions && self.head.keys == 0 {
             staged.keeps_after.get_or_insert(self.head.revisions.current);
         }
@@ -118,7 +120,8 @@ impl Applier<'_> {
     ) -> Result<RestoreReport, StateError> {
         let own_root = auth::user(self.tables, ROOT)?;
         let mut report = self.add_staged_auth()?;
-        // If the backup's root has no password, it logs in by certificate, as it did in the backup's cluster.
+        // A root user without a password can log in only if it came from the backup. It then logs in by certificate, as it did
+        // in the backup's cluster.
         let can_log_in = |root: &User| !root.password.is_empty() || own_root.as_ref() != Some(root);
         let has_root =
             auth::user(self.tables, ROOT)?.is_some_and(|root| AuthView::is_root(&root) && can_log_in(&root));
@@ -172,15 +175,16 @@ impl Applier<'_> {
     }
 }
 
-/// The store's user with the staged user's password. Returns `None` if the store's user has a password, or
-/// the option `no_password`.
+/// Gives an existing user (`own`) the password of the backup's user of the same name (`staged`), and returns the encoded result.
+/// Returns `None` if the existing user already has a password, or has the option `no_password`.
 fn with_password(own: &[u8], staged: &[u8]) -> Option<Vec<u8>> {
     let (own, User { password, options, .. }) = (User::decode(own).ok()?, User::decode(staged).ok()?);
     let lacks_one = own.password.is_empty() && own.options.is_none_or(|options| !options.no_password);
     lacks_one.then(|| User { password, options, ..own }.encode_to_vec())
 }
 
-/// Adds a staged client to a list, unless that is full or another client has its key, token or ticket.
+/// Adds a client from the backup to `clients`, and returns whether it was added. It is skipped if the list is full, or if
+/// another client has the same public key, token or ticket.
 fn admit(clients: &mut Vec<Client>, row: &[u8]) -> bool {
     let client = Client::decode(row).expect("a staged row was encoded here and has a checksum");
     let is_shared = |own: &[u8], other: &[u8]| !own.is_empty() && own == other;

@@ -1,8 +1,9 @@
-//! Continues the revisions of another store: its keys are restored with their revisions, and its later changes are
-//! mirrored at theirs. Its clients can then resume their watches and comparisons here.
+//! Imports another store (the source) together with its revision numbers. Restored keys keep the source's revisions, and so do
+//! the source's later changes, which are copied here (mirrored). The source's clients can then resume their watches and
+//! comparisons on this store.
 //!
-//! That must not mislead this store's own clients. Where it could, the revision jumps as in any restore and the history
-//! is compacted, so that the clients of both stores read again.
+//! If keeping the revisions could mislead this store's own clients, the revision jumps ahead as in any restore, and the history
+//! is compacted. The clients of both stores then have to read again.
 //!
 //! # Invariants
 //! - The store's revision never falls, and a key never gets a `mod_revision` at or below one that it had here.
@@ -25,8 +26,8 @@ use crate::mvcc::head::{self, Import, RestoredCatalog, Restoring, StagedCatalog}
 use crate::mvcc::read;
 use crate::mvcc::table::Table;
 
-/// The number of the first mirrored change inside its revision. No client's write has so many changes, so a
-/// key's row shows whether the mirror or a client set it. It must stay stable.
+/// Changes that are copied from the source store are numbered from this sub-revision on. No client's write has this many
+/// changes, so a key's sub-revision shows whether the import or a client wrote it. It must stay stable.
 const FIRST_MIRRORED_SUB: u32 = 1 << 31;
 
 /// Whether the restored store may take the backup's revision as its own, instead of jumping to a much higher one.
@@ -38,8 +39,8 @@ pub(super) fn may_continue(restoring: &Restoring, catalog: &StagedCatalog) -> bo
 }
 
 impl Applier<'_> {
-    /// Whether a restored key may keep its `mod_revision`. This store, which is empty now, must provably not
-    /// have held the key at that revision or later.
+    /// Whether a restored key may keep the `mod_revision` that it has in the backup. This store is empty now, but its history
+    /// must also prove that it did not hold the key at that revision or later.
     pub(super) fn may_keep_revision(&self, row: &BackupRow<'_>) -> Result<bool, StateError> {
         if row.mod_revision <= self.head.revisions.compacted {
             return Ok(false);
@@ -49,7 +50,7 @@ impl Applier<'_> {
         Ok(deleted.revision < row.mod_revision)
     }
 
-    /// Applies one step of an import's changes from the source store: all of them, or none.
+    /// Applies one batch of changes that were copied from the source store. Either all of them take effect, or none.
     pub(super) fn mirror(&mut self, id: RestoreId, step: &RestoreMirror, request: &Request) -> Outcome {
         let restored = head::load_restored_catalog(self.tables)?.filter(|restored| restored.id == id);
         let (Some(RestoredCatalog { report, import: Some(mut import), .. }), Some(_)) =
@@ -85,8 +86,9 @@ impl Applier<'_> {
         Ok(Ok(self.mirror_reply(import, false)))
     }
 
-    /// Checks events before the first one is applied. Returns `None` if a client has changed one of their keys in this store.
-    /// Otherwise it returns an unused revision, to which the caller jumps only if it cannot keep the source's revisions.
+    /// Checks a batch of the source store's changes before any is applied. Returns `None` if a client has changed one of their
+    /// keys in this store. Otherwise it returns an unused, much higher revision, to which the caller moves the store if the
+    /// source's revisions cannot be kept.
     fn check_mirrored(&self, import: Import, events: &[Event]) -> Result<Option<Revision>, Failure> {
         let mut newest = self.head.revisions.current;
         let mut seen = BTreeSet::new();
@@ -102,8 +104,8 @@ impl Applier<'_> {
                     Some(KeyMeta { changed, .. }) => {
                         changed.revision > import.committed_at && changed.sub < FIRST_MIRRORED_SUB
                     }
-                    // The source has updated a key that is missing here. So a client deleted it here, unless
-                    // its lease expired.
+                    // The source store has updated a key that does not exist here. If the key has no lease that could have
+                    // expired, a client must have deleted it here.
                     None => is_put && kv.version > 1 && kv.lease == 0,
                 };
             if is_changed_here {

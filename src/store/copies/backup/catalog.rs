@@ -17,12 +17,12 @@ use crate::mvcc::table::Table;
 use crate::mvcc::tables::Tables;
 use crate::mvcc::{auth, encoding};
 
-/// Longest catalog. It is held in memory. The most leases that a cluster can have take a third of it, and the rest is
-/// enough for 100,000 users.
+/// The size limit of a backup's catalog, which is held in memory. A cluster's maximum number of leases takes a third of this,
+/// and the rest is enough for 100,000 users.
 pub(super) const CATALOG_MAX_BYTES: usize = 32 * 1024 * 1024;
 
-/// The leases, users, roles and clients of a state. It omits leases that are being revoked, which only the rows of their remaining
-/// keys carry.
+/// Collects the leases, users, roles and clients of a state. Leases that are being revoked are left out. A backup records such a
+/// lease only in the rows of the keys that are still attached to it.
 pub(crate) fn of(tables: &Tables) -> Result<BackupCatalog, StateError> {
     let mut leases = Vec::new();
     for row in tables.all_rows(Table::Leases)? {
@@ -42,7 +42,8 @@ pub(crate) fn of(tables: &Tables) -> Result<BackupCatalog, StateError> {
     })
 }
 
-/// The response with a state's leases, users, roles and clients. `known` is the checksum of the caller's copy of them.
+/// Builds the API response with a state's leases, users, roles and clients. `known` is the checksum of the copy that the caller
+/// already has. If it matches, the response holds only the checksum.
 pub(crate) fn form(tables: &Tables, known: Option<u32>) -> Result<CatalogForm, StateError> {
     let encoded = of(tables)?.encode_to_vec();
     Ok(CatalogForm::new(&encoded, crc32c::crc32c(&encoded), known))

@@ -1,4 +1,5 @@
-//! The format of a change file, which leads a backup chain from one [`Position`] to the next, in [blocks].
+//! The format of a change file. A backup chain is a full backup followed by such files. Each holds the changes from one
+//! [`Position`] to the next, in [blocks].
 //!
 //! ```text
 //! "ASPENCHG" | 01 00 00 00 | header | chunk | ... | trailer
@@ -17,8 +18,8 @@
 //! Numbers are little-endian. A change of the layout needs a new format number.
 //!
 //! # Invariants
-//! Revisions grow strictly, and times never go back. All of them are after `from`. Reader and writer hold one chunk
-//! and the catalog in memory.
+//! Revisions grow strictly, and times never go back. All of them are after `from`. Reader and writer hold one chunk and the
+//! catalog in memory.
 
 use std::io::{self, Read, Write};
 
@@ -48,7 +49,7 @@ pub struct Position {
 }
 
 impl Position {
-    /// Whether neither the revision nor the time of `other` is later.
+    /// Whether this position is at or after `other`, both in revision and in time.
     pub fn includes(self, other: Self) -> bool {
         other.revision <= self.revision && other.time_ms <= self.time_ms
     }
@@ -80,7 +81,8 @@ pub struct ChainId {
     /// The position of the full backup.
     pub base: Position,
     pub cluster_id: ClusterId,
-    /// A random number, because two histories of one cluster can have the same position.
+    /// A random number that distinguishes chains with the same base. A cluster's history can fork, so two different backups of
+    /// it can have the same revision and time.
     pub tag: u32,
 }
 
@@ -98,7 +100,8 @@ pub enum ChangeRow<'c> {
     Revision(Position),
     Put(BackupRow<'c>),
     Delete(&'c [u8]),
-    /// An encoded part of the catalog. [`ChangeReader::into_catalog`] returns all of it.
+    /// An encoded part of the catalog (the leases, users, roles and clients). [`ChangeReader::into_catalog`] returns the
+    /// complete catalog.
     Catalog(&'c [u8]),
     /// The revision and time that the backup has reached at the end of this file.
     End(Position),
@@ -132,7 +135,7 @@ impl<'c> ChangeRow<'c> {
     }
 }
 
-/// The rules for the rows of one file, which writer and reader share.
+/// Checks that the rows of a change file are valid and in order. The writer and the reader both use it.
 #[derive(Default)]
 struct Sequence {
     /// The revision that the file has reached so far, and the earliest time that the next revision or the end may have.
@@ -185,7 +188,8 @@ impl Sequence {
     }
 }
 
-/// Writes a change file. Its errors are those of the output, and `InvalidData` for what the reader would refuse.
+/// Writes a change file. It returns the I/O errors of the underlying writer, and `InvalidData` for content that the reader would
+/// refuse.
 pub struct ChangeWriter<W> {
     chunks: ChunkWriter<W>,
     sequence: Sequence,
@@ -193,7 +197,8 @@ pub struct ChangeWriter<W> {
 }
 
 impl<W: Write> ChangeWriter<W> {
-    /// Writes the header. `from` is the chain's base, or the end of one of its stored files.
+    /// Writes the header. `from` is the position after which this file's changes begin: that of the chain's full backup, or the
+    /// end of one of the chain's stored files.
     pub fn begin(out: W, chain: ChainId, from: Position) -> io::Result<Self> {
         let ChainId { base, cluster_id, tag } = chain;
         let header =
@@ -202,8 +207,8 @@ impl<W: Write> ChangeWriter<W> {
         Ok(Self { chunks, sequence: Sequence::after(from), row: Vec::new() })
     }
 
-    /// Begins the next revision, all of whose changes must go into this file. Its time is raised if it is before the previous
-    /// revision's, or not after the file's start.
+    /// Begins the next revision, all of whose changes must go into this file. If necessary, the time in `at` is raised so that
+    /// it is after the file's start and not before the previous revision's time.
     pub fn revision(&mut self, at: Position) -> io::Result<()> {
         self.push(ChangeRow::Revision(self.raised(at)))
     }
@@ -302,7 +307,8 @@ impl<R: Read> ChangeReader<R> {
         Ok(Self { chain, from, input, chunk: Vec::new(), offset: 0, totals, sequence, catalog: None })
     }
 
-    /// The next row, whose checksum holds. `None` means that the whole file is intact.
+    /// Reads the next row, and returns it only after its checksum was verified. `None` means that the file has ended and was
+    /// intact throughout.
     ///
     /// # Errors
     /// [`ChangeError`].

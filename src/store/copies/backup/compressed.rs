@@ -25,7 +25,7 @@ use crate::files::format::blocks::{ChunkWriter, SNAPSHOT_CHUNK_MAX_BYTES};
 use crate::files::format::packed::{self, Value};
 use crate::mvcc::encoding::as_bytes;
 
-/// Bytes of the plain rows of a chunk. Readers enforce it, so it must stay stable.
+/// The most bytes that a chunk's rows may take once they are decompressed. Readers enforce this limit, so it must stay stable.
 pub(crate) const EXPANDED_MAX_BYTES: usize = 256 * 1024;
 
 const _: () = assert!(EXPANDED_MAX_BYTES <= SNAPSHOT_CHUNK_MAX_BYTES);
@@ -62,7 +62,7 @@ impl<W: Write> CompressedChunks<W> {
         Self { chunks, compresses, last_key: Vec::new(), expanded_bytes: 0 }
     }
 
-    /// Adds a row, with `value` in place of its own.
+    /// Adds a row. It writes `value`, which may already be compressed, and ignores `row.value`.
     pub(super) fn push(&mut self, row: &BackupRow<'_>, value: Value<'_>) -> io::Result<()> {
         const ENCODES: &str = "a row has only types that postcard can encode";
         let row_bytes = expanded_bytes(row.key, value).map_err(io::Error::other)?;
@@ -113,7 +113,7 @@ fn expanded_bytes(key: &[u8], value: Value<'_>) -> Result<usize, String> {
     Ok(ROW_NUMBERS_BYTES + bytes)
 }
 
-/// Turns a chunk into plain rows, which the caller must still check.
+/// Decompresses a chunk into rows of the uncompressed format. The caller must still validate those rows.
 pub(crate) fn expand(mut chunk: &[u8]) -> Result<Vec<u8>, String> {
     let mut rows = Vec::with_capacity(EXPANDED_MAX_BYTES);
     let mut key = Vec::new();

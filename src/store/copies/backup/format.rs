@@ -56,7 +56,8 @@ fn describe(error: &BlockError) -> String {
     }
 }
 
-/// A part of a backup whose checksum holds. Rows, checksums and totals are those of format 3.
+/// A verified part of a backup. Whatever the file's format, its rows, checksums and totals are converted to those of format 3,
+/// which is uncompressed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decoded {
     /// The backup's header.
@@ -103,20 +104,21 @@ pub struct BackupDecoder {
     has_ended: bool,
 }
 
-/// `etcdctl snapshot save` takes files of whole pages, with a checksum after the last one.
+/// `etcdctl snapshot save` accepts a download only if it consists of whole pages of this size, followed by a checksum.
 const ETCD_PAGE_BYTES: usize = 512;
 
-/// The length of the SHA-256 checksum that `etcdctl` expects. The decoder ignores it, because each part has
-/// its own checksum.
+/// The length of the SHA-256 checksum that `etcdctl` expects at the end of a file. The decoder ignores that checksum, because
+/// each part of a backup has its own.
 const ETCD_CHECKSUM_BYTES: usize = 32;
 
-/// How many zeros `etcdctl` wants after a backup of this length, before the checksum.
+/// The number of zero bytes that pad a backup of `length` bytes to whole pages. `etcdctl` expects this padding before the final
+/// checksum.
 pub fn etcd_padding(length: usize) -> usize {
     length.next_multiple_of(ETCD_PAGE_BYTES) - length
 }
 
 impl BackupDecoder {
-    /// Takes the next bytes.
+    /// Appends received bytes to the decoder's input.
     pub fn feed(&mut self, bytes: &[u8]) {
         self.input.extend_from_slice(bytes);
     }
@@ -239,7 +241,7 @@ impl BackupDecoder {
     }
 }
 
-/// The format that the start of a file names, if this build reads it.
+/// Reads the format version from the first bytes of a backup. It fails if this build cannot read that format.
 fn read_version(mut start: &[u8]) -> Result<u32, BlockError> {
     match blocks::read_start(&mut start, MAGIC, VERSION) {
         Ok(()) => Ok(VERSION),

@@ -42,7 +42,7 @@ async fn next_part(
     }
 }
 
-/// Splits a large part into several chunks, because the receiver's timeout applies to each chunk.
+/// Splits a large block of converted bytes into chunks for sending, because the receiver's timeout applies to each chunk.
 fn split(mut part: Bytes) -> impl Iterator<Item = Bytes> {
     iter::from_fn(move || (!part.is_empty()).then(|| part.split_to(part.len().min(EXPANDED_MAX_BYTES))))
 }
@@ -58,7 +58,8 @@ impl Conversion {
         Self { format, decoder: BackupDecoder::default(), writer: None }
     }
 
-    /// The output for the next part, which may be empty. Returns `None` if the decoder needs more bytes.
+    /// Converts the backup's next part (header, chunk or trailer), and returns the resulting bytes, which may be empty. Returns
+    /// `None` if the decoder needs more input.
     fn next_part(&mut self) -> io::Result<Option<Bytes>> {
         let Some(part) = self.decoder.next_part().map_err(io::Error::other)? else { return Ok(None) };
         if let Decoded::Header(header) = part {

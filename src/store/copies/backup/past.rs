@@ -18,11 +18,11 @@ use crate::mvcc::leases;
 use crate::mvcc::listing::Scan;
 use crate::mvcc::tables::Tables;
 
-/// The time to live for a lease whose real one is no longer known. A holder that still runs renews the lease
-/// within this time.
+/// The time to live that a backup of an earlier revision gives to a lease that has ended since, and whose real time to live is
+/// no longer known. A holder that is still running renews the lease within this time.
 pub const UNRECORDED_LEASE_TTL_S: u64 = 60;
 
-/// Writes the backup. It reads the keys twice, because the header has their number.
+/// Writes a backup of the keys as they were at `revision`. It scans them twice, first to count them for the header.
 pub(super) fn write_at(
     tables: &Tables,
     origin: BackupOrigin,
@@ -48,8 +48,8 @@ pub(super) fn write_at(
     writer.finish()
 }
 
-/// Drops current leases that the backup's keys do not use, so that at most `max_count` leases remain. `kept`
-/// holds the leases that the keys use.
+/// Limits the leases of a backup to `max_count`, by dropping from `present` (the store's current leases) some that no key in the
+/// backup uses. `kept` holds the IDs of the leases that those keys use, which are never dropped.
 fn limit_leases(present: &mut Vec<BackupLease>, mut kept: BTreeSet<i64>, max_count: u64) {
     present.retain(|lease| {
         if (kept.len() as u64) < max_count {

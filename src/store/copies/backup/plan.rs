@@ -17,7 +17,7 @@ use crate::mvcc::{leases, read};
 pub struct BackupPlan {
     /// Where and when the backup is made.
     pub origin: BackupOrigin,
-    /// An earlier revision, instead of the newest one.
+    /// The earlier revision to back up, or `None` for the newest one.
     pub revision: Option<Revision>,
     /// Whether to compress keys, and values that are not stored compressed.
     pub compresses: bool,
@@ -30,7 +30,7 @@ impl From<BackupOrigin> for BackupPlan {
 }
 
 impl BackupPlan {
-    /// Writes the live keys of the revision, and the catalog.
+    /// Writes the backup: the keys that exist at the chosen revision, and the leases, users, roles and clients.
     pub(crate) fn write(
         self,
         tables: &Tables,

@@ -34,31 +34,34 @@ use crate::mvcc::read::ValueRow;
 use crate::mvcc::table::Table;
 use crate::mvcc::tables::Tables;
 
-/// How long sorting runs before it pauses to let the backup send data. It also delays noticing that the receiver has gone.
+/// How long the sorting of rows runs before it pauses to let the backup send data. A disconnected receiver is also not noticed
+/// during this time.
 const SORT_SLICE: Duration = Duration::from_secs(1);
 
-/// Bytes that are read directly from the state between two slices of sorting. They are enough to complete a
-/// chunk of any format.
+/// During each pause in sorting, the backup reads this many bytes directly from the state. That is enough to fill a chunk in any
+/// backup format.
 const BETWEEN_SLICES_BYTES: usize = 2 * SNAPSHOT_CHUNK_MAX_BYTES;
 
-/// Rows that are scanned for a batch's keys between two checks of whether `SORT_SLICE` has passed.
+/// While the keys of a batch are listed, this many rows are scanned between two checks of whether `SORT_SLICE` has passed.
 const LIST_STEP_ROWS_COUNT: usize = 1024;
 
 /// Bytes of the backup between two checks of the free space.
 const SPACE_CHECK_INTERVAL_BYTES: usize = 8 * 1024 * 1024;
 
-/// Space that must be free beyond what writes need. It is more than is written between two checks.
+/// The read-ahead needs this much free disk space in addition to what clients' writes need. It is more than the backup writes
+/// between two checks of the free space.
 const SPACE_MARGIN_BYTES: u64 = 64 * 1024 * 1024;
 
 /// The smallest read buffer for each run. With less, reading the runs would be as random as reading the
 /// state.
 const RUN_BUFFER_MIN_BYTES: u64 = 8 * 1024;
 
-/// The most bytes of the state's file for each key at which sorting helps. Beyond that, values are long or
-/// far apart, and sorting saves no reads.
+/// The read-ahead is used only if the state's file has at most this many bytes per key. Above that, values are long or far
+/// apart, and sorting saves no reads.
 const FILE_BYTES_PER_KEY_MAX: u64 = 32 * 1024;
 
-/// The memory is divided by this to get the size of one sorted run of rows. The rest lists a batch's keys, and later buffers its runs.
+/// The read-ahead's memory is divided by this number to get the size of one sorted run of rows. The remaining memory first holds
+/// the list of a batch's keys, and later the read buffers of the runs.
 const RUN_MEMORY_DIVISOR: usize = 4;
 
 /// The bytes of memory for sorting the rows of a backup. Returns `None` if sorting would save no random reads at this state's size.
@@ -75,11 +78,11 @@ pub(crate) fn memory_bytes_for(file_bytes: u64, keys: u64, cache_bytes: usize) -
 /// Reads the values of one backup ahead of its writer.
 pub(crate) struct ReadAhead {
     runs: Runs,
-    /// Checks that the given number of further bytes leaves disk space for writes.
+    /// Returns whether the disk still has enough space for clients' writes if the backup takes the given number of further bytes.
     fits: Box<dyn Fn(u64) -> bool + Send>,
     memory_bytes: usize,
     slice: Duration,
-    /// The scan of the keys that are not listed yet. It is `None` once the batch is complete.
+    /// The scan that lists the keys of the current batch. It is `None` once the batch is complete.
     scan: Option<Scan>,
     listed_count: u32,
     /// The keys of the batch whose rows have not been read for sorting yet.
@@ -92,8 +95,8 @@ pub(crate) struct ReadAhead {
     unchecked_bytes: usize,
 }
 
-/// A change whose row the backup needs, and its key's position in the batch. A nested [`ChangeId`] would make it half as large
-/// again, because of padding.
+/// A row that the backup needs: the ID of the change that wrote it, and its key's position in the batch. The ID's fields are
+/// inlined, because a nested [`ChangeId`] would add padding that makes this struct 50% larger.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Wanted {
     revision: Revision,
@@ -123,7 +126,8 @@ impl ReadAhead {
         }
     }
 
-    /// The unverified row of a key, if it was read ahead. Each key of `revision` must be passed in turn, until an error.
+    /// Returns the stored row of `key` if it was read ahead. The row's checksum is not verified yet. The caller must pass every
+    /// key that exists at `revision`, in order, and stop after an error.
     pub(super) fn next(
         &mut self,
         tables: &Tables,
@@ -212,7 +216,7 @@ impl ReadAhead {
             self.runs.end_run();
         }
         if self.wanted.is_empty() {
-            // The list's memory is freed for the buffers of the runs.
+            // Free the list of wanted rows, so that the read buffers of the sorted runs can use its memory.
             self.wanted = Vec::new();
         }
         Ok(())

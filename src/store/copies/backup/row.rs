@@ -1,13 +1,13 @@
-//! A key with its original value, as backups of formats 2 and 3 and the chunks of a restore hold it.
+//! The uncompressed encoding of one key and its value, as used in backups of formats 2 and 3 and in the chunks of a restore.
 //!
-//! A row is key length (u32), key, revision of creation (u64), revision of the last change (u64), version (u64), lease
-//! (u64) and its time to live in seconds (u64), value length (u32) and value. Numbers are little-endian.
+//! A row is key length (u32), key, revision of creation (u64), revision of the last change (u64), version (u64), lease (u64) and
+//! its time to live in seconds (u64), value length (u32) and value. Numbers are little-endian.
 
 use aspen_model::{Request, Revision, limits};
 
 use crate::files::format::blocks::{self, SNAPSHOT_CHUNK_MAX_BYTES};
 
-/// Bytes of a step of a restore beside the rows of its chunk: ids, numbers, framing.
+/// The bytes that a restore request needs in addition to the rows of its chunk, for IDs, numbers and framing.
 const RESTORE_STEP_OVERHEAD_BYTES: usize = 1024;
 
 const _: () = assert!(SNAPSHOT_CHUNK_MAX_BYTES + RESTORE_STEP_OVERHEAD_BYTES <= limits::REQUEST_MAX_BYTES);
@@ -20,14 +20,15 @@ const _: () = assert!(
         <= limits::ENTRY_MAX_BYTES
 );
 
-/// The longest key and value of a row. They decide the result of a logged request, so they must stay as they are.
+/// The limits on the key and the value of a restored row. They decide whether a logged request is accepted or refused, so they
+/// must never change.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RowLimits {
     key_max_bytes: usize,
     value_max_bytes: usize,
     /// The limit for the length of the key and the value together.
     row_max_bytes: usize,
-    /// Whether a logged chunk may have the layout of 0.1.0.
+    /// Whether a chunk of a logged restore may have the row layout of release 0.1.0.
     pub(crate) allows_old_rows: bool,
 }
 
@@ -94,7 +95,7 @@ impl<'c> BackupRow<'c> {
         Ok(Self { key, create_revision, mod_revision, version, lease, lease_ttl_s, value })
     }
 
-    /// Checks that a store at `revision` can hold this row, and that its key comes after `last`.
+    /// Checks that this row is valid in a backup of `revision` and within the size limits `most`, and that its key sorts after `last`.
     pub(super) fn check(&self, last: &[u8], revision: Revision, most: RowLimits) -> Result<(), String> {
         let key = self.key.escape_ascii();
         if self.key.is_empty() || self.key.len() > most.key_max_bytes {

@@ -22,8 +22,8 @@ pub(crate) fn growing<W: Write>(temporary: TemporaryFile, writer: W) -> (Growing
 }
 
 impl GrowingBackup {
-    /// The bytes in order, each chunk read when it is asked for. It ends with an error if the backup could
-    /// not be written to its end.
+    /// Streams the backup's bytes in order, and reads each chunk only when it is asked for. The stream ends with an error if
+    /// writing the backup failed.
     pub fn stream(self) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
         let Self { file, temporary } = self;
         file.chunks_from(0).inspect_err(move |error| {
@@ -33,7 +33,7 @@ impl GrowingBackup {
     }
 }
 
-/// Logs the cause, because the client may see only a broken stream.
+/// Logs why a backup failed, because the client may see only a broken stream.
 fn log_failure(error: &io::Error) {
     tracing::warn!("a backup failed: {error}");
 }

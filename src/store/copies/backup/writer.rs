@@ -18,7 +18,7 @@ use crate::mvcc::read::ValueRow;
 use crate::mvcc::table::Table;
 use crate::mvcc::tables::Tables;
 
-/// Writes all that comes before the keys.
+/// Writes the start of a backup file, which is everything before the keys.
 fn begin<W: Write>(
     mut out: W,
     format: u32,
@@ -54,7 +54,7 @@ impl Rows {
     }
 }
 
-/// Writes keys of a state as a backup of format 4, without expanding their values.
+/// Writes the keys of a state as a backup of format 4. Values that are stored compressed are copied without being decompressed.
 pub(super) struct StateWriter<W> {
     chunks: CompressedChunks<W>,
     rows: Rows,
@@ -111,8 +111,8 @@ impl<W: Write> StateWriter<W> {
         self.chunks.push(&row, value.form)
     }
 
-    /// Takes a key's row from the read-ahead. An error of the state ends the backup, while any other error
-    /// only stops the read-ahead.
+    /// Takes a key's row from the read-ahead, which prefetches rows through a temporary file. A failure to read the state ends
+    /// the backup. Any other error only turns the read-ahead off.
     fn read_ahead(
         &mut self,
         tables: &Tables,
@@ -154,15 +154,16 @@ pub struct BackupWriter<W> {
 }
 
 impl<W: Write> BackupWriter<W> {
-    /// Writes all that comes before the keys.
+    /// Writes the start of a backup file, which is everything before the keys.
     ///
     /// # Errors
-    /// Those of `out`, and `InvalidData` for a catalog that no store can hold.
+    /// The I/O errors of `out`, and `InvalidData` if no store could hold the catalog.
     pub fn begin(out: W, header: BackupHeader, catalog: &BackupCatalog) -> io::Result<Self> {
         Self::begin_as(out, PLAIN_VERSION, header, catalog)
     }
 
-    /// Like [`Self::begin`], for any format with plain rows. Format 1 gets the layout of release 0.1.1.
+    /// Like [`Self::begin`], but for any of the uncompressed formats, 1 to 3. Format 1 is written with the row layout of release
+    /// 0.1.1.
     pub(super) fn begin_as(
         out: W,
         format: u32,
@@ -219,7 +220,8 @@ impl ChunkSteps {
         Self { id, rows: Rows::at(revision), chunk: Vec::new(), totals: Totals::default() }
     }
 
-    /// Adds a key, which must be above the last one. Returns the step for the keys before it if their chunk is full.
+    /// Adds a key, which must sort after the previous one. If the key does not fit into the current chunk, that chunk is
+    /// returned as a restore step.
     ///
     /// # Errors
     /// A message, if no store can hold the key.
@@ -230,7 +232,7 @@ impl ChunkSteps {
         Ok(full)
     }
 
-    /// The step for the remaining keys, if there are any, and the commit.
+    /// Returns the last two steps of the restore: the chunk with the remaining keys, if there are any, and the commit.
     pub fn finish(mut self) -> (Option<RestoreStep>, RestoreStep) {
         let last = self.take();
         let Totals { chunks, checksum, .. } = self.totals;

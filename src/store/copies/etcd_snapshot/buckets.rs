@@ -19,7 +19,8 @@ pub(super) const ROLES: &[u8] = b"authRoles";
 pub(super) const EMPTY: [&[u8]; 4] = [b"alarm", b"cluster", b"members", b"members_removed"];
 
 pub(super) const META: &[u8] = b"meta";
-/// The key of etcd's applied log index. Every etcd writes it, and so does `etcdutl snapshot restore`. Aspen does not.
+/// The key under which etcd stores its applied log index. Every etcd server writes it, and so does `etcdutl snapshot restore`.
+/// Aspen never writes it.
 pub(super) const CONSISTENT_INDEX: &[u8] = b"consistent_index";
 pub(super) const FINISHED_COMPACTION: &[u8] = b"finishedCompactRev";
 pub(super) const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";
@@ -29,14 +30,17 @@ pub(super) const AUTH: &[u8] = b"auth";
 pub(super) const AUTH_ENABLED: &[u8] = b"authEnabled";
 pub(super) const AUTH_REVISION: &[u8] = b"authRevision";
 
-// Users keep these files, so this bucket's name and its two keys must stay stable.
+// The bucket for data that only Aspen reads. Users keep exported snapshots, so the names of this bucket and its two keys must
+// stay stable.
 pub(super) const ASPEN: &[u8] = b"aspen";
-/// A `BackupCatalog` with the clients, and with the user root and the state of authentication as Aspen had them.
+/// The key of a `BackupCatalog` that holds Aspen's clients. It also has the user root, and whether authentication was on, as
+/// both were in Aspen before the export adapted them to etcd.
 pub(super) const ASPEN_ACCESS: &[u8] = b"access";
 /// A `BackupOrigin` in postcard.
 pub(super) const ASPEN_ORIGIN: &[u8] = b"origin";
 
-/// A lease. Its third field, the remaining time at a checkpoint, is left out: a restored lease gets all of its time.
+/// A lease as etcd stores it. etcd's third field, the remaining time at the last lease checkpoint, is left out, because a
+/// restored lease gets its full time to live.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub(super) struct Lease {
     #[prost(int64, tag = "1")]

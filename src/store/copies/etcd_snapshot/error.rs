@@ -36,7 +36,7 @@ pub enum ReadError {
         /// What Aspen cannot hold.
         reason: String,
     },
-    /// The index or the backup could not be written.
+    /// The conversion could not write its temporary index of keys, or the resulting backup.
     #[error("cannot write a temporary file to convert the etcd snapshot: {0}")]
     Scratch(io::Error),
 }

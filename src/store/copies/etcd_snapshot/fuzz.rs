@@ -36,11 +36,11 @@ pub(super) fn with_checksum(mut database: Vec<u8>) -> Vec<u8> {
     database
 }
 
-/// The input with its length and its checksums set right.
+/// Pads a fuzzed snapshot to whole pages and corrects its checksums, so that its content reaches the decoder.
 pub(crate) fn mend(input: &[u8]) -> Vec<u8> {
     let mut database = input[..input.len().saturating_sub(CHECKSUM_BYTES)].to_vec();
     database.resize(database.len().next_multiple_of(PAGE_BYTES), 0);
-    // The second meta page is here if the pages are those of the seeds.
+    // Correct the checksums of both meta pages. This assumes that the input has the same page size as the fuzzer's seeds.
     database.chunks_mut(PAGE_BYTES).take(2).for_each(Meta::set_checksum);
     with_checksum(database)
 }

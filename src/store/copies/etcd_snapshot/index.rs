@@ -43,7 +43,7 @@ impl Index<'_> {
         self.0.len().map_err(failed)
     }
 
-    /// Visits the row and the checksum of each key, in the order of the keys.
+    /// Calls `visit` for each key in sorted order, with the location and the checksum of the key's newest row in the snapshot.
     pub(super) fn for_each(
         &self,
         mut visit: impl FnMut(Span, u32) -> Result<(), ReadError>,

@@ -41,7 +41,8 @@ const SECTOR_BYTES: u64 = 512;
 /// Bytes that are hashed at a time.
 const READ_BYTES: u64 = 256 * 1024;
 
-/// The most bytes in one bucket of leases, users or roles, which is held in memory. A backup holds no more.
+/// The most bytes that are accepted in etcd's bucket of leases, of users or of roles. Such a bucket is read into memory, and an
+/// Aspen backup could not hold a larger one.
 const BUCKET_MAX_BYTES: u64 = 32 * 1024 * 1024;
 
 /// What a conversion found.
@@ -153,7 +154,8 @@ impl<R: Read + Seek> Conversion<'_, R> {
             auth_enabled: self.get(buckets::AUTH, buckets::AUTH_ENABLED)?.is_some_and(|flag| *flag == [1]),
         };
         catalog.roles.iter_mut().for_each(|role| self.tidy_permissions(role));
-        // Once an etcd has run on the file, Aspen's bucket is out of date, and could admit a client that was revoked.
+        // If etcd has used this file, which `CONSISTENT_INDEX` shows, Aspen's own bucket is ignored. That bucket is then out of
+        // date, and could admit a client that was revoked.
         if self.get(buckets::META, buckets::CONSISTENT_INDEX)?.is_some() {
             return Ok((catalog, None));
         }
@@ -167,13 +169,13 @@ impl<R: Read + Seek> Conversion<'_, R> {
         catalog.users.retain(|user| user.name != ROOT);
         catalog.users.extend(root);
         catalog.users.sort_unstable_by(|left, right| left.name.cmp(&right.name));
-        // Aspen wrote this file, and its cluster may have continued since. So the revisions that follow must
-        // not be used again.
+        // Aspen exported this snapshot, and that cluster may have accepted more writes since. So a restore must not continue
+        // from the snapshot's revision, which would reuse their revisions.
         Ok((BackupCatalog { keeps_revisions: false, clients, auth_enabled, ..catalog }, Some(origin)))
     }
 
-    /// Drops the permissions that grant nothing in etcd. Aspen would refuse an empty range, and would read an
-    /// empty key as the smallest key.
+    /// Drops a role's permissions that grant nothing in etcd, because Aspen treats them differently. It would refuse an empty
+    /// range, and would take an empty key to mean the smallest key.
     fn tidy_permissions(&mut self, role: &mut Role) {
         let permissions = &mut role.key_permission;
         let before = permissions.len();
@@ -197,7 +199,8 @@ impl<R: Read + Seek> Conversion<'_, R> {
         Ok(compacted)
     }
 
-    /// Replays the history into the index, and returns its last revision.
+    /// Reads all changes in the snapshot in revision order, so that `index` ends up with the newest row of each key that still
+    /// exists. Returns the last revision.
     fn index_keys(&mut self, index: &mut Index<'_>) -> Result<Revision, ReadError> {
         let Some(mut changes) = self.database.bucket(buckets::KEY)? else {
             return Err(ReadError::corrupt("it is a bbolt database, but has no bucket of keys"));
@@ -303,7 +306,7 @@ fn convert_lease(Lease { id, ttl_s }: Lease) -> BackupLease {
 }
 
 fn convert_user(mut user: User) -> User {
-    // etcd refuses such a user's login whatever password is stored.
+    // etcd refuses password logins of a user with the option `no_password`, even if a password is stored. So the password is dropped.
     if user.options.is_some_and(|options| options.no_password) {
         user.password.clear();
     }
@@ -320,7 +323,8 @@ fn invalid_row(bucket: &[u8]) -> ReadError {
     ReadError::corrupt(format!("its bucket {} has an invalid row", bucket.escape_ascii()))
 }
 
-/// The writer of a backup reports a row that it refuses as invalid data.
+/// Converts an error of the backup's writer. `InvalidData` means that the snapshot has a row that Aspen cannot hold, and
+/// anything else is an I/O failure.
 fn not_written(error: io::Error) -> ReadError {
     match error.kind() {
         io::ErrorKind::InvalidData => ReadError::Unfit { reason: error.to_string() },

@@ -22,18 +22,18 @@ use crate::mvcc::{auth, leases, read};
 /// bbolt reads the page size from the file, so this one works on every machine.
 const PAGE_BYTES: u32 = 4096;
 
-/// What a snapshot for etcd needs beside the state.
+/// Exports a state as an etcd snapshot. It holds the inputs that are not a part of the state.
 #[derive(Clone)]
 pub struct Export {
     /// Where and when the snapshot is made.
     pub origin: BackupOrigin,
-    /// A bcrypt hash, if the node restricts access by other means than users, which etcd cannot do. If
-    /// authentication is off, the snapshot then turns it on for etcd, and gives root this password.
+    /// The bcrypt hash of a password for etcd's user root. It is set if this node restricts access without users, which etcd
+    /// cannot do. If authentication is off in the state, the exported snapshot then has it turned on, with this password.
     pub root_password: Option<Bytes>,
 }
 
 impl Export {
-    /// The length of the database. It reads all of the state.
+    /// Computes the length in bytes that the exported database will have. It reads the whole state.
     pub(crate) fn measure(&self, tables: &Tables) -> io::Result<u64> {
         Ok(self.write_pages(tables, PAGE_BYTES, io::sink())?.database_bytes())
     }
@@ -77,7 +77,7 @@ impl Export {
         database.finish()
     }
 
-    /// Writes what `aspen restore` needs, and etcd's buckets cannot hold.
+    /// Fills the bucket `aspen` with the data that `aspen restore` needs and that etcd's own buckets cannot hold.
     fn write_own(&self, catalog: &BackupCatalog, tree: &mut Tree<'_, impl Write>) -> io::Result<()> {
         let access = BackupCatalog {
             users: catalog.users.iter().filter(|user| user.name == ROOT).cloned().collect(),
@@ -108,8 +108,8 @@ fn write_changes(tables: &Tables, tree: &mut Tree<'_, impl Write>, last: &mut Re
     Ok(())
 }
 
-/// `etcdutl snapshot restore --bump-revision` counts from the last row. If the state is ahead of its last change, this adds
-/// a row without a key, as that command itself does.
+/// Adds a row with an empty key at the `current` revision, if the last change has a lower revision. `etcdutl snapshot restore
+/// --bump-revision` needs this, because it counts from the last row. That command adds such a row itself.
 fn write_jump(current: Revision, last_change: Revision, tree: &mut Tree<'_, impl Write>) -> io::Result<()> {
     if last_change >= current {
         return Ok(());
@@ -117,8 +117,9 @@ fn write_jump(current: Revision, last_change: Revision, tree: &mut Tree<'_, impl
     tree.put(&ChangeKey { revision: current, sub: 0, is_deletion: false }.encode(), &[])
 }
 
-/// etcd starts at the revision of its last change or of its compaction, whichever is higher. If the state is ahead of
-/// both, its history is given up, so that the revision does not go back.
+/// Writes the compacted revision. etcd starts at that revision or at the revision of its last change, whichever is higher. If
+/// the state's current revision is above both, it is written as the compacted one. That loses the history, but keeps etcd from
+/// starting at a lower revision.
 fn write_compaction(
     revisions: Revisions,
     last_change: Revision,
@@ -162,7 +163,8 @@ fn write_auth(catalog: BackupCatalog, changes: u64, database: &mut Database<impl
     users.sort_unstable_by(|left, right| left.name.cmp(&right.name));
     database.bucket(buckets::USERS, |tree| {
         users.into_iter().try_for_each(|user| {
-            // Aspen decides by the password whether a user can log in, and etcd by the option.
+            // Set etcd's option `no_password` for a user with an empty password. Aspen refuses password logins if the password
+            // is empty, but etcd goes by this option.
             let options = Some(UserAddOptions { no_password: user.password.is_empty() });
             tree.put(&user.name.clone(), &User { options, ..user }.encode_to_vec())
         })
@@ -170,7 +172,8 @@ fn write_auth(catalog: BackupCatalog, changes: u64, database: &mut Database<impl
     roles.sort_unstable_by(|left, right| left.name.cmp(&right.name));
     database.bucket(buckets::ROLES, |tree| {
         roles.into_iter().try_for_each(|Role { name, mut key_permission }| {
-            // In etcd, an empty key does not mean the smallest key.
+            // In Aspen, a permission's empty key means the smallest key. In etcd it does not, so the smallest key is written
+            // explicitly.
             key_permission.iter_mut().for_each(|permission| permission.key = permission.range().key);
             tree.put(&name.clone(), &Role { name, key_permission }.encode_to_vec())
         })

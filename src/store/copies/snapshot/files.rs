@@ -1,11 +1,11 @@
 //! The directory of snapshots, which holds at most one current snapshot, and temporary files.
 //!
-//! A snapshot is written under a temporary name, made durable, and renamed. It must never have its final name
-//! before it is complete. Older snapshots are then unlinked, but a sender keeps its file open. At most one
-//! partial file is kept, until another transfer begins or a snapshot covers it.
+//! A snapshot is written under a temporary name, made durable, and renamed. It must never have its final name before it is
+//! complete. Older snapshots are then unlinked, but a sender keeps its file open. At most one partly received file is kept,
+//! until another transfer begins or a snapshot with at least as many entries exists.
 //!
-//! A checkpoint of the state can take the place of the snapshot. Raft purges the log up to it all the same, and a file is
-//! written once a member needs one. That file takes the checkpoint's place from its first byte on, so that it is sent as it grows.
+//! A durable checkpoint of the state can serve as Raft's snapshot, without any file here. Raft still purges the log up to that
+//! checkpoint. A snapshot file is then written only when another member needs one, and is sent while it is still being written.
 
 use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
@@ -35,7 +35,8 @@ pub(crate) struct SnapshotDir {
     path: PathBuf,
     /// The current snapshot. The lock is never held during I/O, because async tasks take it.
     current: Mutex<Option<(SnapshotMeta, SnapshotData)>>,
-    /// The last checkpoint that has taken the place of a snapshot. A current snapshot is never older than it.
+    /// The last checkpoint of the state that served as Raft's snapshot, without a snapshot file. If `current` has a snapshot, it
+    /// is at least as new as this checkpoint.
     checkpoint: Mutex<Option<SnapshotMeta>>,
     /// The snapshot that is being written. It is a copy of a durable checkpoint.
     growing: watch::Sender<Option<(SnapshotMeta, SnapshotData)>>,
@@ -50,7 +51,8 @@ impl SnapshotDir {
     pub(crate) fn open(disk: Arc<dyn Disk>, path: PathBuf) -> Result<Self, StorageError> {
         let io = |action| StorageError::io(action, &path);
         disk.create_dir_all(&path).map_err(io("create the snapshot directory"))?;
-        // A snapshot whose rename was not synced would be found now, and be gone after a power cut.
+        // Sync the directory before listing it. Otherwise a snapshot whose rename is not durable yet could be found now, and be
+        // gone after a power cut.
         disk.sync_dir(&path).map_err(io("sync the snapshot directory"))?;
         let mut finished = Vec::new();
         for file in disk.list(&path).map_err(io("list the snapshot directory"))? {
@@ -71,7 +73,8 @@ impl SnapshotDir {
                     current = Some(snapshot);
                     break;
                 }
-                // The log and the state do not need this snapshot, and the next one replaces it.
+                // A corrupt snapshot does not prevent the start. The log and the state do not need it, and the next snapshot
+                // replaces it.
                 Err(error) => warn!(file = %file.display(), %error, "ignoring a corrupt snapshot"),
             }
         }
@@ -91,8 +94,8 @@ impl SnapshotDir {
         self.lock().clone()
     }
 
-    /// The current snapshot. If a checkpoint has replaced it, this returns the snapshot that is being written if that is at least
-    /// as new, or else the checkpoint's metadata without a file.
+    /// Returns the first of these that exists: the current snapshot; the snapshot that is being written, if it is at least as
+    /// new as the checkpoint that serves as Raft's snapshot; or that checkpoint's metadata, without a file.
     pub(crate) fn current_or_checkpoint(&self) -> Option<(SnapshotMeta, SnapshotData)> {
         let growing = self.growing.borrow().clone();
         self.current().or_else(|| {
@@ -120,8 +123,8 @@ impl SnapshotDir {
         self.growing.subscribe().wait_for(Option::is_some).await.expect("this directory holds the sender");
     }
 
-    /// Replaces the current snapshot by a durable checkpoint, unless the snapshot is at least as new. Returns
-    /// whichever is current afterwards.
+    /// Lets a durable checkpoint of the state serve as Raft's snapshot, in place of the current snapshot file, unless that file
+    /// is at least as new. Returns whichever of the two serves afterwards.
     pub(crate) fn keep_checkpoint(&self, meta: SnapshotMeta) -> (SnapshotMeta, SnapshotData) {
         let _keeping = self.keeping.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(kept) = self.current().filter(|(kept, _)| kept.last_log_id >= meta.last_log_id) {
@@ -167,7 +170,8 @@ impl SnapshotDir {
         Ok(TemporaryFile { disk: self.disk.clone(), file, path, outlives_drop: false, turn: None })
     }
 
-    /// Waits for the exclusive right to change the files of partly received snapshots.
+    /// Waits until no other incoming snapshot transfer is in progress. The returned guard allows its holder to change the files
+    /// of partly received snapshots.
     pub(super) async fn turn(&self) -> Turn {
         self.transfers.take().await
     }
@@ -177,14 +181,15 @@ impl SnapshotDir {
         self.transfers.receiving()
     }
 
-    /// The partial file of a snapshot, which is empty if it is new. Those of other snapshots are removed.
+    /// Opens the partly received file of the snapshot `id`, or creates an empty one. Partial files of other snapshots are removed.
     pub(super) fn open_partial(&self, id: SnapshotId, turn: Turn) -> io::Result<TemporaryFile> {
         let path = self.path.join(id.file_name(unique_number()));
         let mut is_there = false;
         let mut found = self.disk.list(&self.path)?;
         found.retain(|file| has_extension(file, PARTIAL));
         for file in found {
-            // The file gets a new name, because the removal of its old one may still be queued.
+            // A partial file of the same snapshot is renamed before it is reused, because a background removal of its old name
+            // may still be pending.
             if id.names(&file) && (file == path || self.disk.rename(&file, &path).is_ok()) {
                 is_there = true;
             } else {
@@ -209,8 +214,8 @@ impl SnapshotDir {
             return Ok(kept);
         }
         let path = self.path.join(file_name(&meta));
-        // The descriptor is reused. Closing one truncates a removed file, so all senders must share the same
-        // descriptor.
+        // The open descriptor is kept instead of reopening the file. Closing a descriptor of an unlinked snapshot truncates the
+        // file, so all senders must share a single descriptor.
         let file = match data.0.as_ref().and_then(|data| data.temporary.as_ref()) {
             Some(temporary) if temporary.path.parent() == Some(&*self.path) => {
                 self.disk.rename(&temporary.path, &path)?;
@@ -233,8 +238,8 @@ impl SnapshotDir {
         Ok((meta, kept))
     }
 
-    /// Syncs the removal of a snapshot before closing it. Closing truncates the file, so a power cut must not
-    /// undo the removal.
+    /// Syncs the directory, and then drops the handle of a snapshot that was unlinked. Closing the handle truncates the file,
+    /// and without the sync a power cut could bring the truncated file back.
     fn close_removed(&self, snapshot: Option<(SnapshotMeta, SnapshotData)>) {
         if snapshot.is_some()
             && let Err(error) = self.disk.sync_dir(&self.path)
@@ -269,8 +274,8 @@ impl SnapshotDir {
     }
 }
 
-/// A file that is deleted when this value is dropped. A renamed file is safe, because its temporary name is
-/// never reused.
+/// A file that is deleted when this value is dropped. If the file was renamed meanwhile, nothing is deleted, because temporary
+/// names are never reused.
 #[derive(Debug)]
 pub(crate) struct TemporaryFile {
     pub(super) disk: Arc<dyn Disk>,
@@ -278,7 +283,7 @@ pub(crate) struct TemporaryFile {
     pub(super) path: PathBuf,
     /// Whether the file is kept when this value is dropped, so that a later transfer can resume it.
     pub(super) outlives_drop: bool,
-    /// The exclusive right to change partly received snapshots, if this file is one.
+    /// If this file is a partly received snapshot, the guard that keeps other incoming transfers from running.
     turn: Option<Turn>,
 }
 
@@ -315,7 +320,7 @@ impl Drop for TemporaryFile {
     }
 }
 
-/// A number that is unique in the process, which has the data directory to itself.
+/// A number that is unique within this process. That suffices for file names, because no other process uses the data directory.
 fn unique_number() -> u64 {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     NEXT.fetch_add(1, Ordering::Relaxed)

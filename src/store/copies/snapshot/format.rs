@@ -24,8 +24,9 @@ use crate::types::SnapshotMeta;
 // The magic and the version are stored and sent, so they must stay stable.
 const MAGIC: Magic = *b"ASPENSNP";
 const VERSION: u32 = 2;
-/// The same layout under the number that release 0.1.1 reads. It is written while the cluster has version 1, and so may
-/// have members of that release. Release 0.1.0 used the number for other tables; a migration removes its snapshots.
+/// The format version that release 0.1.1 reads. Its layout is the same as that of `VERSION`. Snapshots get this number while the
+/// cluster version is 1, because members may then run that release. Release 0.1.0 used the same number for different tables, but
+/// the migration deletes its snapshots.
 const FIRST_VERSION: u32 = 1;
 
 /// Why bytes are not a usable snapshot.

@@ -1,7 +1,9 @@
-//! A snapshot or backup that is sent while it is still being written: the file decouples the two.
+//! A file for a snapshot or backup that is sent while it is still being written. The file lets writing and sending go at
+//! different speeds.
 //!
-//! The writer holds an old view of the state open, so it must never wait for a receiver. A reader goes at the speed of its receiver,
-//! and waits when it has caught up. A writer that fails ends the reading, and writing ends when no reader is left.
+//! The writer holds an old view of the state open, so it must never wait for a receiver. A reader goes at the speed of its
+//! receiver, and waits when it has caught up. If the writer fails, the readers get an error. If no reader is left, writing
+//! stops.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -43,7 +45,7 @@ pub(crate) struct GrowingFile {
 }
 
 impl<W> GrowingWriter<W> {
-    /// Says how writing ended. Without it the readers assume a failure.
+    /// Reports to the readers whether writing succeeded. If the writer is dropped without this call, they assume that it failed.
     pub(crate) fn end(self, result: Result<(), impl ToString>) {
         let ended = Some(result.map_err(|error| error.to_string().into()));
         self.sender.send_modify(|written| written.ended = ended);
@@ -93,7 +95,8 @@ impl GrowingFile {
         loop {
             let Written { bytes, ended } = self.written.borrow_and_update().clone();
             match ended {
-                // The rest of a failed file is useless, and it takes space until the reading ends.
+                // If the writer has failed, the reader fails at once. The unread bytes are useless, and the file takes disk
+                // space until reading ends.
                 Some(Err(reason)) => return Err(io::Error::other(reason.to_string())),
                 None if bytes <= offset => {}
                 _ => return Ok(bytes.saturating_sub(offset)),
@@ -124,7 +127,8 @@ fn read_chunk(file: &dyn DiskFile, offset: u64, length: u64) -> io::Result<Bytes
     Ok(chunk.freeze())
 }
 
-/// Removes what precedes a read from the page cache. The file is read once, and would push the state out of that cache.
+/// Evicts the bytes before a read at `offset` from the page cache. The file is read only once, and would otherwise push the
+/// state's pages out of that cache.
 pub(crate) fn evict_behind(file: &dyn DiskFile, offset: u64, length: u64) {
     let [from, to] = [offset, offset + length].map(|at| (at / EVICT_BYTES).saturating_sub(1) * EVICT_BYTES);
     if from < to {

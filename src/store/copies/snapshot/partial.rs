@@ -1,8 +1,9 @@
-//! The file of a snapshot whose transfer can be cut and continued: its name, and who may write to it.
+//! The partial file of an incoming snapshot, whose transfer can be interrupted and resumed: how it is named, and which transfer
+//! may write to it.
 //!
-//! The name says which snapshot the file is the start of: `00000000000000020001-9f3a01c4-7.partial` covers 20,001 entries, and its
-//! metadata has the checksum `9f3a01c4`. The last number makes the name unique. If two snapshots with the same metadata differ, a
-//! file that mixes them does not match its trailer, and is discarded.
+//! The name identifies the snapshot. `00000000000000020001-9f3a01c4-7.partial` is the start of a snapshot that covers 20,001
+//! entries, and whose metadata has the checksum `9f3a01c4`. The last number makes the name unique. If two snapshots with the
+//! same metadata differ, a file that mixes them does not match its trailer, and is discarded.
 //!
 //! # Invariants
 //! One transfer at a time has a [`Turn`], from its start until its snapshot is installed or given up.
@@ -17,7 +18,7 @@ use crate::types::SnapshotMeta;
 
 pub(super) const PARTIAL: &str = "partial";
 
-/// Names a snapshot, also before it is complete.
+/// Identifies a snapshot by its metadata, so the ID is known before the snapshot is complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SnapshotId {
     entries: u64,
@@ -56,7 +57,7 @@ impl SnapshotId {
         format!("{}{number}.{PARTIAL}", self.prefix())
     }
 
-    /// Whether a partial file is the start of this snapshot.
+    /// Whether `file`, judging by its name, is a partly received copy of this snapshot.
     pub(super) fn names(&self, file: &Path) -> bool {
         name_of(file).starts_with(&self.prefix())
     }

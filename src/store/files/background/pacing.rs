@@ -1,14 +1,14 @@
-//! Decides how large the next step of background work is, and how long the pause before it. It reads no clock.
+//! Decides how large the next step of background work is, and how long to pause before it. It reads no clock.
 //!
-//! While the log is written, steps are short, because a sync of the log waits for the step that is on its way to the disk. The
-//! time that these syncs take beyond their usual time is a debt, which the work pays off with pauses. That includes delays
-//! which the work causes through another process, such as a receiver on the same disk.
+//! While the Raft log is being written, steps are short, because a sync of the log waits until the current step's bytes are on
+//! disk. The time that the log's syncs take beyond their usual time is counted as a debt, which the work pays off by pausing.
+//! This also covers delays that the work causes through another process, such as a receiver on the same disk.
 //!
 //! # Invariants
 //! - There is no pause while the log is idle.
-//! - A pause is at most a fixed multiple of a step or `STEP_TARGET`, so the work ends under any load.
-//! - There is no pause once the state has grown by its allowance, which is the most growth that pauses may
-//!   cause.
+//! - A pause is at most a fixed multiple of the step's duration or of `STEP_TARGET`, so the work finishes under any load.
+//! - Pauses prolong the work, and the state grows meanwhile. Once that growth reaches a limit (the allowance), there are no more
+//!   pauses.
 
 use std::time::Duration;
 
@@ -18,40 +18,43 @@ pub(crate) const STEP_MAX_BYTES: usize = 4 * 1024 * 1024;
 /// Bytes of the smallest step. A sync of fewer bytes takes just as long.
 pub(super) const STEP_MIN_BYTES: usize = 256 * 1024;
 
-/// Time that a step should take while the log is written. About half of it is spent on the disk.
+/// The duration that one step of background work aims for while the Raft log is being written. About half of it is spent waiting
+/// for the disk.
 const STEP_TARGET: Duration = Duration::from_millis(10);
 
 /// Time without a sync after which the log counts as idle.
 const IDLE_AFTER: Duration = Duration::from_millis(250);
 
-/// Pauses aim to keep the total delay of the log's syncs below the elapsed time divided by this number.
+/// Background work may delay the Raft log's syncs, in total, by the elapsed time divided by this number. It pauses to stay below that.
 const LOG_DELAY_DIVISOR: u32 = 4;
 
 /// The shortest pause is a step's duration divided by this number. It leaves CPU time to requests, because
 /// the log's sync times do not reveal waits for a core.
 const PAUSE_MIN_DIVISOR: u32 = 4;
 
-/// The longest pause as a multiple of a step. The log may be slow for reasons that no pause removes.
+/// The longest pause, as a multiple of a step's duration. Pauses need a limit, because the log's syncs may be slow for reasons
+/// other than the background work.
 const PAUSE_MAX_FACTOR: u32 = 4;
 
-/// The shortest pause of work that is in no hurry, as a multiple of a step.
+/// The shortest pause of low-priority (unhurried) work, as a multiple of a step's duration.
 const UNHURRIED_PAUSE_FACTOR: u32 = 9;
 
-/// Limit of a pause and of the debt (the time owed for delaying the log), so that one stall of the disk is soon
-/// forgotten and no receiver of a snapshot times out.
+/// The longest pause, and the most pause time that background work can owe for having delayed the log's syncs. With this limit,
+/// a single stall of the disk is soon forgotten, and the receiver of a snapshot does not time out.
 const DEBT_MAX: Duration = Duration::from_secs(1);
 
-/// Work stops pausing once the state has grown by its file's size divided by this number. A disk is sized for far more.
+/// Background work stops pausing once the state has grown, since the work began, by its file's size divided by this number.
+/// Disks are sized for far more growth than that.
 const ALLOWANCE_DIVISOR: u64 = 4;
 
-/// The growth after which work on a small state stops pausing. It is about two checkpoints.
+/// However small the state is, it may grow by this much before background work stops pausing. It is about the size of two checkpoints.
 const ALLOWANCE_MIN_BYTES: u64 = 64 * 1024 * 1024;
 
-/// The growth that pauses may cause is at most the spare disk space divided by this number: the file and the log both
-/// grow, and go on growing after the pauses have ended.
+/// Background work stops pausing at the latest when the state has grown by the spare disk space divided by this number. The
+/// margin is needed because the state's file and the log both grow, and keep growing after the pauses have ended.
 const SPARE_DIVISOR: u64 = 4;
 
-/// What was observed from the end of one step to the end of the next.
+/// The measurements of one step of background work, including the pause before it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Step {
     /// The time of the step alone.
@@ -77,7 +80,8 @@ pub(super) struct ThrottlePolicy {
     is_unhurried: bool,
     /// Time since the log was last written.
     quiet: Duration,
-    /// Time that must pass until the delay of the log's syncs is no more than the elapsed time divided by `LOG_DELAY_DIVISOR`.
+    /// The pause that the work still owes for having delayed the log's syncs. After this time, their total delay is at most the
+    /// elapsed time divided by `LOG_DELAY_DIVISOR`.
     debt: Duration,
 }
 
@@ -94,13 +98,13 @@ impl ThrottlePolicy {
         }
     }
 
-    /// Limits the growth of the state that pauses may cause to a share of the spare disk space.
+    /// Makes the work stop pausing before the state has grown by more than a fraction of `spare_bytes`, the spare disk space.
     pub(super) fn within(self, spare_bytes: u64) -> Self {
         Self { allowance_bytes: self.allowance_bytes.min(spare_bytes / SPARE_DIVISOR), ..self }
     }
 
-    /// Takes longer pauses and ignores the state's growth. It is for work that holds no view, and that no
-    /// caller waits for.
+    /// Makes the work pause longer, however much the state grows meanwhile. It is for work that holds no read view of the state
+    /// open, and that no caller waits for.
     pub(super) fn unhurried(self) -> Self {
         Self { allowance_bytes: u64::MAX, is_unhurried: true, ..self }
     }
@@ -129,7 +133,8 @@ impl ThrottlePolicy {
         (Self { step_bytes, quiet, debt, ..self }, self.shortened(pause, step.grown_bytes))
     }
 
-    /// Shortens a pause once the state has used half of its allowed growth, down to zero, so that writes do not slow down all at once.
+    /// Shortens a pause as the state's growth nears the limit at which pausing stops. The pause is unchanged up to half of that
+    /// limit, and then falls linearly to zero, so that clients' writes slow down gradually.
     fn shortened(self, pause: Duration, grown_bytes: u64) -> Duration {
         let left = 1.0 - grown_bytes as f64 / self.allowance_bytes as f64;
         pause.mul_f64((2.0 * left).min(1.0))

@@ -1,7 +1,7 @@
-//! Makes background work yield to the log.
+//! Throttles background work, so that it does not hold up the syncs of the Raft log.
 //!
-//! The work goes in steps, and sends each one to the disk, so it leaves no dirty pages for the system to write in a burst.
-//! This module observes the node and takes the pauses. `pacing` decides on them.
+//! The work is done in steps, and each step's bytes are written back to the disk. So it leaves no dirty pages that the system
+//! would later write in a burst. This module measures the node and sleeps between steps. `pacing` decides for how long.
 
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,8 +13,8 @@ use super::pacing::{Step, ThrottlePolicy};
 use crate::files::durability::fsync_monitor::{LogSyncs, SyncedFile};
 use crate::files::durability::watermarks::Watermarks;
 
-/// The sizes that grow during background work. The state's file grows because an open view prevents the reuse
-/// of pages, and the log grows because it is not purged.
+/// Measures how much the node's files grow during background work. The state's file grows because the work's open read view
+/// prevents the reuse of pages, and the log grows because it is not purged meanwhile.
 #[derive(Debug, Default)]
 pub(crate) struct Sizes {
     /// What the state's file took up at the last check.
@@ -61,13 +61,13 @@ impl Throttle {
         }
     }
 
-    /// Limits the growth that pauses may cause to a share of the spare disk space.
+    /// Makes the work stop pausing before the state has grown by more than a fraction of `spare_bytes`, the spare disk space.
     pub(crate) fn within(self, spare_bytes: u64) -> Self {
         Self { policy: self.policy.within(spare_bytes), ..self }
     }
 
-    /// Takes longer pauses and ignores the state's growth. It is for work that holds no view, and that no
-    /// caller waits for.
+    /// Makes the work pause longer, however much the state grows meanwhile. It is for work that holds no read view of the state
+    /// open, and that no caller waits for.
     pub(crate) fn unhurried(self) -> Self {
         Self { policy: self.policy.unhurried(), ..self }
     }
@@ -77,7 +77,7 @@ impl Throttle {
         self.policy.step_bytes.saturating_sub(self.counted_bytes)
     }
 
-    /// Counts bytes for this step, and returns whether it is complete.
+    /// Adds processed bytes to the current step, and returns whether the step has reached its size.
     pub(crate) fn count(&mut self, bytes: usize) -> bool {
         self.counted_bytes += bytes;
         self.left_bytes() == 0
@@ -91,7 +91,7 @@ impl Throttle {
     /// Ends a step, and blocks until the next one may begin.
     pub(crate) fn end_step(&mut self) {
         let pause = self.next_pause();
-        // In the simulation there is one thread, and time stands still while it sleeps.
+        // The simulation skips the pause. It has only one thread, and its virtual time does not advance while that thread sleeps.
         if !cfg!(madsim) {
             std::thread::sleep(pause);
         }
@@ -125,7 +125,7 @@ impl Throttle {
     }
 }
 
-/// The throttle of work that writes several files in turn.
+/// A throttle that several writers share, for background work that writes several files one after another.
 #[derive(Clone)]
 pub(crate) struct SharedThrottle(Arc<Mutex<Throttle>>);
 
@@ -152,7 +152,7 @@ impl<W: Write, S: Fn() -> io::Result<()>> ThrottledWriter<W, S> {
 impl<W: Write, S: Fn() -> io::Result<()>> Write for ThrottledWriter<W, S> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let mut throttle = self.throttle.0.lock().unwrap_or_else(PoisonError::into_inner);
-        // A buffer may be larger than a step.
+        // Write only as much of the buffer as the current step of the throttle still allows.
         let written = self.file.write(&bytes[..bytes.len().min(throttle.left_bytes())])?;
         if throttle.count(written) {
             (self.sync)()?;

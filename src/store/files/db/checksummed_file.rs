@@ -42,14 +42,15 @@ pub(crate) struct ChecksummedFile(Arc<Checked>);
 #[derive(Debug)]
 struct Checked {
     inner: Box<dyn StorageBackend>,
-    /// The file's disk, which is used to bypass the page cache and to start write-back.
+    /// The disk that holds the file. It is used to evict blocks from the page cache and to start write-back.
     disk: Option<Arc<dyn Disk>>,
     path: PathBuf,
     alarm: CorruptionAlarm,
     sums: RwLock<Vec<AtomicU32>>,
     /// The first error that was returned to the database.
     failure: OnceLock<(io::ErrorKind, String)>,
-    /// The monitor that times writes and syncs. It is set when the file becomes the state's file.
+    /// Where the durations of writes and syncs are reported, and under which name. It is set once this file is in use as the
+    /// state's database.
     timed: OnceLock<(Arc<Watermarks>, SyncedFile)>,
     unsynced: Mutex<Unsynced>,
     /// The checksums that verify each page at its first read. They are set only if the file was not verified when it was opened.
@@ -91,8 +92,8 @@ impl ChecksummedFile {
         }))
     }
 
-    /// Verifies each page at its first read from here on. It must be called before the database is opened. Returns whether
-    /// the file's header allows that.
+    /// Turns on verifying each page, at its first read, against the checksum that redb has stored for it. It must be called
+    /// before the database is opened. Returns `false`, and has no effect, if the file's header does not allow that.
     pub(crate) fn verify_pages(&self) -> io::Result<bool> {
         let file_bytes = self.0.inner.len()?;
         let mut header = vec![0; usize::try_from(file_bytes).map_or(BLOCK_BYTES, |all| all.min(BLOCK_BYTES))];
@@ -100,8 +101,8 @@ impl ChecksummedFile {
         Ok(PageChecksums::of_header(&header, file_bytes).is_some_and(|pages| self.0.pages.set(pages).is_ok()))
     }
 
-    /// Starts reporting the times of writes and syncs as those of `file`. Only one open file at a time may
-    /// report under that name.
+    /// Starts reporting the durations of writes and syncs to the sync monitor in `watermarks`, under the name `file`. Only one
+    /// open file at a time may report under that name.
     pub(crate) fn time_as(&self, file: SyncedFile, watermarks: Arc<Watermarks>) {
         self.0.timed.set((watermarks, file)).expect("a file is put to use once");
     }
@@ -181,7 +182,7 @@ impl Checked {
 
     /// Stores the checksums of consecutive blocks, and grows the table if necessary.
     fn set(&self, offset: u64, new: impl ExactSizeIterator<Item = u32>) {
-        // A block of which only a part is written is unknown from then on.
+        // If only a part of a block is written, its checksum is forgotten, so reads do not verify that block.
         let first =
             usize::try_from(offset / BLOCK_BYTES as u64).expect("a file has fewer blocks than memory bytes");
         self.make_room(first + new.len());
@@ -223,8 +224,8 @@ impl Checked {
         }))
     }
 
-    /// Stores the checksums of blocks that were read for the first time. Only the database's own reads may
-    /// call this, because the scrub may read a page while it is being written.
+    /// Stores the checksums of blocks that were read for the first time. Only redb's own reads may call this. The background
+    /// scrub must not, because it may read a page that is being written.
     fn learn(&self, offset: u64, bytes: &[u8], before: &[u32]) {
         let Some(first) = block_of(offset).filter(|_| before.contains(&UNKNOWN)) else { return };
         self.make_room(first + before.len());
@@ -285,7 +286,8 @@ impl Checked {
 
     fn sync(&self) -> Result<(), BackendError> {
         let unsynced = std::mem::take(&mut *self.unsynced());
-        // Write-back opens the file by `path`. A new file has that name only once it is the state's file, which sets `timed`.
+        // Write-back opens the file by `path`, so it is skipped until `timed` is set. Before that, a new file still has its
+        // temporary name.
         if let Some((disk, (watermarks, file))) = self.disk.as_ref().zip(self.timed.get()) {
             for step in unsynced.steps() {
                 watermarks.syncs().watch(*file, || disk.write_back(&self.path, step));

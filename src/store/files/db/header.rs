@@ -1,9 +1,9 @@
-//! Recognizes a redb file of another format, which redb itself reports as corrupt.
+//! Recognizes a redb file that has a different format version, which redb itself would report as corrupt.
 //!
-//! The header has two commits. Each begins with the version of the file format, and ends with its XXH3.
+//! A redb file's header has two commit records. Each begins with the version of the file format, and ends with its own XXH3 checksum.
 //!
 //! # Invariants
-//! A version counts only if its commit has the right checksum. A version byte that changed on disk is corruption.
+//! A version counts only if its commit record has the right checksum. A version byte that changed on disk is corruption.
 
 use std::io;
 use std::path::Path;
@@ -26,7 +26,8 @@ pub(super) fn intact_commit(header: &[u8], offset: usize) -> Option<&[u8; COMMIT
     rest.starts_with(&XxHash3_128::oneshot(commit).to_le_bytes()).then_some(commit)
 }
 
-/// Fails a read that has returned the header of another format, before redb sees it.
+/// Returns an error if `bytes`, just read from `offset`, are a file header with a different format version. redb then never sees
+/// that header.
 pub(super) fn check_read(path: &Path, offset: u64, bytes: &[u8]) -> io::Result<()> {
     if offset != 0 {
         return Ok(());

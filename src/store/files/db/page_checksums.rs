@@ -1,8 +1,8 @@
-//! Verifies a page of a database at its first read, by the checksum that its parent has for it.
+//! Verifies each page of a redb database when it is first read, against the checksum that is stored in its parent page.
 //!
-//! redb stores the checksum of each page beside the pointer to it, but compares them only when it checks a whole file. It
-//! reads every page after its parent, so the same comparison is possible page by page. This file knows as much of redb's
-//! file format 3 as that takes (`docs/design.md` in redb).
+//! redb stores the checksum of each page beside the pointer to it, but compares them only when it checks a whole file. It reads
+//! every page after its parent, so the same comparison is possible page by page. This module parses only as much of redb's file
+//! format 3 as that takes (`docs/design.md` in redb).
 //!
 //! # Invariants
 //! - Pointers are taken only from an intact commit of that format, and from verified pages.
@@ -40,7 +40,7 @@ enum Tree {
     },
 }
 
-/// A page's number, with its expected checksum and the kind of its tree.
+/// A reference to a page: its number, its expected checksum, and the kind of B-tree that it belongs to.
 struct Pointer {
     page: u64,
     /// The low 32 bits of the page's XXH3.
@@ -48,7 +48,8 @@ struct Pointer {
     tree: Tree,
 }
 
-/// The expected checksums of the pages to which the file's header, or a page that was verified, points.
+/// The checksums that pages are expected to have. They are collected from the file's header and from the pages that were already
+/// verified.
 #[derive(Debug)]
 pub(super) struct PageChecksums {
     region_header_blocks: u64,
@@ -59,7 +60,8 @@ pub(super) struct PageChecksums {
 
 #[derive(Debug, Default)]
 struct Expected {
-    /// For each block at which a page begins: its checksum, and the position of its tree in `trees`, counted from one.
+    /// The expected checksum of each page, indexed by the page's first block. At the same index, `tree_numbers` has the position
+    /// of the page's tree in `trees`, counted from one.
     checksums: Vec<u32>,
     tree_numbers: Vec<u8>,
     trees: Vec<Tree>,
@@ -70,13 +72,14 @@ struct Expected {
 pub(super) enum Verdict {
     Intact,
     Corrupt,
-    /// No known kind of pointer leads to the page, or the page has the right checksum but cannot be parsed.
+    /// The page could not be verified. Either no pointer that this module understands leads to it, or it has the right checksum
+    /// but cannot be parsed.
     Unknown,
 }
 
 impl PageChecksums {
-    /// Begins at the last commit in a file's header. Returns `None` if redb must verify the whole file: it needs
-    /// recovery, or its header is corrupt or of an unknown format.
+    /// Reads the checksums of the root pages from the last commit in a file's header. Returns `None` if redb must verify the
+    /// whole file instead, because the file needs recovery, or its header is corrupt or of an unknown format.
     pub(super) fn of_header(header: &[u8], file_bytes: u64) -> Option<Self> {
         let state = *header.get(9)?;
         if state & (NEEDS_RECOVERY | WAS_TWO_PHASE) == NEEDS_RECOVERY
@@ -136,7 +139,7 @@ impl PageChecksums {
         }
     }
 
-    /// The first block of a page, if it is in the file.
+    /// The number of the first block of a page, or `None` if that block lies beyond the end of the file.
     fn block_of(&self, page: u64) -> Option<usize> {
         const MASK: u64 = (1 << 20) - 1;
         let (order, region) = (page >> 59, (page >> 20) & MASK);
@@ -167,7 +170,8 @@ fn used_bytes(page: &[u8], tree: Tree) -> Option<usize> {
         Tree::Rows { key_width, value_width } => (key_width, value_width),
     };
     let count = count(page)?;
-    // Keys and values without a fixed width come after a list of their ends.
+    // If keys or values vary in length, the page lists their end offsets (4 bytes each) before them. This reads the last offset
+    // of such a list.
     let last_end = |list_at: usize| usize_at(page, list_at + 4 * (count - 1));
     let all = |width: usize| width.checked_mul(count);
     match (page[0], key_width, value_width) {

@@ -38,8 +38,8 @@ struct Layers {
 #[derive(Debug)]
 struct Above {
     length: u64,
-    /// Bytes before this offset are read from the file. Later bytes were truncated, and read as zeros if the
-    /// file grows again.
+    /// The original file is read only below this offset. redb has truncated the rest in memory, so those bytes read as zeros if
+    /// the file grows again.
     visible: u64,
     blocks: BTreeMap<u64, Box<[u8]>>,
 }
@@ -49,7 +49,7 @@ struct Above {
 /// # Errors
 /// If the file is corrupt or unreadable. The error has the location.
 pub(crate) fn open(path: &Path) -> Result<Database, StorageFault> {
-    // Without a cache, the last read is the one that found the corruption.
+    // redb gets no cache, so that the offset of the file's last read is the location of any corruption that redb reports.
     open_on(&RealDisk, path, 0)
 }
 
@@ -81,7 +81,7 @@ impl Layers {
         self.above.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reads bytes from the file itself, and zeros from the offset `above.visible` on.
+    /// Reads from the underlying file, ignoring the writes in memory. Bytes from the offset `above.visible` on read as zeros.
     fn read_below(&self, above: &Above, offset: u64, out: &mut [u8]) -> io::Result<()> {
         let there = above.visible.saturating_sub(offset).min(out.len() as u64);
         let there = usize::try_from(there).expect("it is at most the length of a slice");

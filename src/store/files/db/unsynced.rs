@@ -1,8 +1,8 @@
-//! Tracks the parts of a file that were written since its last sync, so that they can be written back in
-//! order and in steps.
+//! Tracks the parts of a file that were written since its last sync, so that they can be written back in file order and in small
+//! steps.
 //!
-//! A sync of the log waits behind all that is on its way to the disk, and a checkpoint has tens of megabytes. redb writes its
-//! pages in no order, so a sync after every few of them would scatter them over the disk.
+//! A sync of the Raft log waits for all data that is already on its way to the disk, and a checkpoint writes tens of megabytes.
+//! Syncing after every few pages instead would cause scattered disk writes, because redb writes its pages in no order.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -10,7 +10,7 @@ use std::ops::Range;
 /// Bytes that one step writes back to the disk.
 const STEP_BYTES: u64 = 2 * 1024 * 1024;
 
-/// The bytes that were written in each stretch of [`STEP_BYTES`].
+/// Counts the bytes that were written since the last sync, for each region of [`STEP_BYTES`] in the file.
 #[derive(Debug, Default)]
 pub(super) struct Unsynced(BTreeMap<u64, u64>);
 
@@ -23,8 +23,8 @@ impl Unsynced {
         }
     }
 
-    /// Splits the file into ranges that each hold at least one step of written bytes. The rest, less than one
-    /// step, is left to the sync.
+    /// Splits the file into ranges to write back, each with at least `STEP_BYTES` of unsynced bytes. A smaller remainder is left
+    /// for the sync that follows.
     pub(super) fn steps(self) -> Vec<Range<u64>> {
         let mut steps = Vec::new();
         let mut from = 0;

@@ -32,8 +32,8 @@ const EMERGENCY_RESERVE_FREE_FACTOR: u64 = 8;
 /// The name of the emergency reserve's file in a data directory. Must stay stable.
 pub const EMERGENCY_RESERVE_FILE: &str = "spare-room";
 
-/// Creates the emergency reserve's file, if it is missing or takes too little space, and plenty of disk space is free.
-/// The reserve must never be the reason for a full disk.
+/// Creates the emergency reserve's file if it is missing or occupies too little disk space. It does so only if plenty of space
+/// is free, because the reserve itself must never fill the disk.
 pub(super) fn keep(dir: &Path, free_bytes: u64) -> io::Result<()> {
     let path = dir.join(EMERGENCY_RESERVE_FILE);
     if free_bytes < EMERGENCY_RESERVE_BYTES * EMERGENCY_RESERVE_FREE_FACTOR
@@ -57,7 +57,8 @@ pub(super) fn keep(dir: &Path, free_bytes: u64) -> io::Result<()> {
     made
 }
 
-/// Whether a crash has left the file short, or it has the zeros that release 0.1.4 wrote, which may take no space.
+/// Whether the existing reserve file may occupy less disk space than it should. A crash may have left it too short, or release
+/// 0.1.4 may have filled it with zeros, which some file systems store without using space.
 fn lacks_space(path: &Path) -> io::Result<bool> {
     let mut file = File::open(path)?;
     let mut start = [0; 16];
@@ -81,8 +82,8 @@ pub(super) fn take(dir: &Path) -> bool {
     is_taken
 }
 
-/// Allocates the holes of a sparse file, if the file system supports it. The metadata needs that, because
-/// each start writes to it, even after the reserve is used up.
+/// Allocates disk space for the holes of a sparse file, if the file system supports it. The node's metadata file needs this,
+/// because every start writes to it, even on a full disk whose emergency reserve is used up.
 #[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
 fn fill_holes(path: &Path) {
     #[cfg(target_os = "linux")]
@@ -97,11 +98,11 @@ fn fill_holes(path: &Path) {
 #[derive(Debug)]
 pub(super) struct ReserveBackedFile {
     file: FileBackend,
-    /// A second descriptor, through which the file is freed in steps. It is `None` if the file system reports
-    /// no link counts.
+    /// A second descriptor of the file, used to truncate it gradually once another file has replaced it. It is `None` if the
+    /// file system reports no link counts.
     to_free: Option<File>,
     inode: u64,
-    /// The name that the file has while it is in use.
+    /// The database's final path. A file that is still being built has a temporary name instead.
     path: PathBuf,
 }
 
@@ -118,7 +119,8 @@ impl ReserveBackedFile {
         Ok(disk::with_room(|| Ok(write()?), || self.free_emergency_reserve())?)
     }
 
-    /// Frees the emergency reserve, if this database is in use. Returns whether any space was freed.
+    /// Deletes the emergency reserve, but only if this file is the live database and not a copy in progress. Returns whether any
+    /// space was freed.
     fn free_emergency_reserve(&self) -> bool {
         let is_in_use = fs::metadata(&self.path).is_ok_and(|found| found.ino() == self.inode);
         is_in_use && take(disk::parent(&self.path))
@@ -130,7 +132,7 @@ impl Drop for ReserveBackedFile {
         if let Some(file) = &self.to_free
             && fs::metadata(&self.path).is_ok_and(|found| found.ino() != self.inode)
         {
-            // After an error, closing the file frees it.
+            // An error is ignored, because closing the replaced file frees its space anyway.
             super::freeing::free_replaced(file, disk::parent(&self.path)).ok();
         }
     }

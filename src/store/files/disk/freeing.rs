@@ -1,4 +1,5 @@
-//! Frees large files in steps. It must never shorten a file that has a name.
+//! Frees the disk space of large deleted files by truncating them gradually. It must never truncate a file that is still linked
+//! in a directory.
 
 use std::fs::File;
 use std::io;
@@ -13,8 +14,8 @@ pub(super) const FREE_AT_ONCE_MAX_BYTES: u64 = 128 * 1024 * 1024;
 /// Bytes of a larger file that are freed at a time. It takes a few milliseconds.
 pub(super) const FREE_STEP_BYTES: u64 = 16 * 1024 * 1024;
 
-/// Shortens a large file that has no name any more. Freeing gigabytes at once delays the log's syncs, in the file system's journal
-/// and with discards. It fails for a file that is open only for reading.
+/// Truncates a large unlinked file in steps. Freeing gigabytes at once would delay the Raft log's syncs, by keeping the file
+/// system's journal and the disk's discards busy. It fails for a file that is open only for reading.
 pub(super) fn free_in_steps(file: &File) -> io::Result<()> {
     let metadata = file.metadata()?;
     let mut length = metadata.len();
@@ -47,6 +48,6 @@ pub(super) fn free_replaced(file: &File, dir: &Path) -> io::Result<()> {
             free_in_steps(&file)
         }
     };
-    // This needs its own thread, because the caller may hold the state's locks and have no runtime.
+    // The file is freed on a new thread, because the caller may hold the state's locks, and may be outside any async runtime.
     std::thread::Builder::new().name("state-free".to_owned()).spawn(free).map(drop)
 }

@@ -43,7 +43,8 @@ struct Names {
 struct Pool {
     /// The current capacity, from which the free space is computed.
     capacity_bytes: u64,
-    /// The highest capacity so far. Writes that were admitted before the capacity fell must still succeed.
+    /// The highest capacity so far, which is the limit that writes are checked against. Writes that were admitted before the
+    /// capacity fell must still succeed.
     ceiling_bytes: u64,
     used_bytes: u64,
     freed: Vec<Block>,
@@ -315,7 +316,8 @@ fn locate(offset: u64) -> (u64, usize) {
     (offset / BLOCK_BYTES as u64, position)
 }
 
-/// Splits `count` bytes from `offset` on by blocks: each block's number, the range in it, and the range among the bytes.
+/// Splits the `count` bytes at `offset` at block boundaries. Each item is a block's number, the range within that block, and the
+/// matching range within the `count` bytes.
 fn spans(offset: u64, count: usize) -> impl Iterator<Item = (u64, Range<usize>, Range<usize>)> {
     let mut done = 0;
     std::iter::from_fn(move || {

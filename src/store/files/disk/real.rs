@@ -72,7 +72,8 @@ impl Disk for RealDisk {
 
     #[cfg(target_os = "linux")]
     fn write_back(&self, path: &Path, range: std::ops::Range<u64>) {
-        // Ignoring an error here hides nothing: Linux reports a failed write to each open descriptor, including the writer's.
+        // Errors of this write-back can be ignored. Linux reports a failed write to every open descriptor of the file, so the
+        // writer sees it too.
         if let Ok(file) = File::open(path) {
             sync_file_range(&file, range, libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER)
                 .ok();
@@ -171,13 +172,13 @@ fn evict_cached(file: &File, offset: u64, length: u64) {
     }
 }
 
-/// An open file that is closed on a blocking thread. Closing an unlinked file frees its space, which waits
-/// for the disk, and an async task may drop the last reference.
+/// An open file that is closed on a blocking thread. An async task may drop the last reference, and closing an unlinked file can
+/// block while its disk space is freed.
 #[derive(Debug)]
 struct OpenFile {
     file: Option<File>,
-    /// Whether the file had a link when it was opened. Some file systems always report zero links, so there a
-    /// count of zero does not mean that the file was removed.
+    /// Whether the file's link count was above zero when it was opened. Some file systems always report a count of zero. On
+    /// those, zero does not mean that the file was removed.
     counts_links: bool,
 }
 

@@ -18,18 +18,20 @@ use std::time::{Duration, Instant};
 /// Time after which a sync counts as slow. No healthy disk takes as long.
 pub const SYNC_SLOW_MS: u64 = 1_000;
 
-/// Time of one sync after which a leader transfers its leadership. It is shorter than the time that a client
-/// waits for its write, and far longer than an election or a moment in which the disk is busy.
+/// A leader transfers its leadership if a single sync takes this long. The time is shorter than a client waits for its write,
+/// and far longer than an election or a brief spell of heavy disk load.
 pub const SYNC_STALLED_MS: u64 = 3_000;
 
 /// Time for which a disk still counts as stalled after a stalled sync has ended. A failing disk rarely stalls
 /// only once.
 const DISK_COOL_DOWN_MS: u64 = 30_000;
 
-/// Time after a heartbeat for which the process counts as running. A pause adds at most this much to a sync.
+/// The longest gap between two calls of `SyncMonitor::heartbeat` that counts in full as time in which the process ran. So a
+/// frozen process adds at most this much to the measured duration of a sync.
 pub(crate) const HEARTBEAT_GAP_MAX_MS: u64 = 750;
 
-/// The number of log syncs over which their usual duration is averaged. One checkpoint slows down far fewer syncs.
+/// The number of log syncs that are averaged to get the usual duration of a sync. One checkpoint slows down far fewer syncs than
+/// this, so it hardly moves the average.
 const USUAL_SYNCS_COUNT: u32 = 256;
 
 const _: () = assert!(HEARTBEAT_GAP_MAX_MS < SYNC_SLOW_MS && SYNC_SLOW_MS < SYNC_STALLED_MS);
@@ -89,13 +91,15 @@ impl LogSyncs {
     }
 }
 
-/// Counts the time for which the process has run.
+/// A clock that leaves out the time in which the process was frozen, as by SIGSTOP. Such time shows as a long gap between two
+/// heartbeats.
 #[derive(Debug)]
 struct RunningClock {
     last_heartbeat: Instant,
     /// The running time at the last heartbeat.
     running: Duration,
-    /// The most time after a heartbeat that counts as running time. It is unlimited before heartbeats begin and after they end.
+    /// The most that the clock advances after a heartbeat, until the next one. It is unlimited before heartbeats begin and after
+    /// they end.
     gap_max: Duration,
 }
 
@@ -128,13 +132,14 @@ impl Default for SyncMonitor {
 }
 
 impl SyncMonitor {
-    /// Notes that the process runs. The caller repeats this well within `HEARTBEAT_GAP_MAX_MS`, until it calls
-    /// [`Self::end_heartbeats`].
+    /// Records that the process is running and not frozen. The caller repeats this at intervals well below
+    /// `HEARTBEAT_GAP_MAX_MS`, until it calls [`Self::end_heartbeats`].
     pub fn heartbeat(&self, now: Instant) {
         self.clock().restart(now, Duration::from_millis(HEARTBEAT_GAP_MAX_MS));
     }
 
-    /// Counts all further time as running time.
+    /// Announces that no more heartbeats will come. From now on, their absence does not count as a frozen process, so all time
+    /// is measured.
     pub fn end_heartbeats(&self, now: Instant) {
         self.clock().restart(now, Duration::MAX);
     }
@@ -151,7 +156,8 @@ impl SyncMonitor {
         let synced = self.watch(file, sync);
         let ended = Instant::now();
         let took = self.running(ended).saturating_sub(began);
-        // If `note_progress` has restarted the clock of the enclosing write, only the time since that restart counts.
+        // This sync may be a part of a longer write, whose timer `note_progress` has restarted meanwhile. Then only the time
+        // since that restart counts.
         let took = self.under_way_to(file, ended).map_or(took, |last| took.min(last));
         self.seconds[file as usize].record(took);
         if file == SyncedFile::Log {
@@ -166,7 +172,8 @@ impl SyncMonitor {
         synced
     }
 
-    /// Restarts the clock of a write that takes several syncs, after one of them has returned.
+    /// Restarts the timer of a write in progress on `file`. A write that takes several syncs calls this after one has returned,
+    /// so that their durations do not add up to a stall.
     pub(crate) fn note_progress(&self, file: SyncedFile, now: Instant) {
         if let Some(took) = self.under_way_to(file, now) {
             self.finish(file, took, now);
@@ -210,7 +217,8 @@ impl SyncMonitor {
         self.hangs(now) || self.elapsed(&self.stalled_us, now).is_some_and(|since| since < cool_down)
     }
 
-    /// The running time since the timestamp in `noted`, or `None` if that is 0.
+    /// The time since the timestamp in `noted`, not counting time in which the process was frozen. Returns `None` if `noted` is
+    /// 0, which means unset.
     fn elapsed(&self, noted: &AtomicU64, now: Instant) -> Option<Duration> {
         let noted = noted.load(Ordering::Acquire).checked_sub(1)?;
         Some(self.running(now).saturating_sub(Duration::from_micros(noted)))
@@ -255,7 +263,8 @@ fn stalled() -> Duration {
     Duration::from_millis(SYNC_STALLED_MS)
 }
 
-/// A guard for a write or sync in progress. It also ends the measurement if redb panics on a corrupt file.
+/// A guard that marks a write or sync as in progress until it is dropped. So the measurement also ends if redb panics on a
+/// corrupt file.
 struct InProgress<'a> {
     syncs: &'a SyncMonitor,
     file: SyncedFile,

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::fsync_monitor::SyncMonitor;
 
-/// Pause between two checks of the flushed index. It is a little shorter than an fsync.
+/// The pause between two checks of whether the log has been flushed up to a given index. It is a little shorter than an fsync.
 pub(crate) const FLUSH_POLL_INTERVAL_MS: u64 = 1;
 
 /// The log indexes up to which the log and the state are on disk. Each is stored plus one, so that 0 means none.

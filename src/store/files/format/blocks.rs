@@ -27,7 +27,8 @@ pub(crate) const SNAPSHOT_CHUNK_MAX_BYTES: usize = 256 * 1024;
 /// this limit is corrupt, so no memory is allocated for it.
 pub(crate) const SNAPSHOT_CHUNK_READ_MAX_BYTES: usize = limits::ENTRY_MAX_BYTES + 2 * 1024 * 1024;
 
-/// The bytes allowed for each operation of a transaction in a session's stored reply, in addition to the data that it has read.
+/// The overhead that is allowed for each operation in the stored reply to a transaction, beyond the data that the operation has
+/// read. The assertion below uses it to check that the largest such reply fits into a snapshot's chunk.
 const SESSION_OP_BYTES: usize = 32;
 
 const _: () = assert!(
@@ -172,7 +173,8 @@ impl<W: Write> ChunkWriter<W> {
         Ok(())
     }
 
-    /// The open chunk, to append one row to. The caller decides where chunks end.
+    /// Counts one more row, and returns the current chunk's buffer, to which the caller appends that row. It never starts a new
+    /// chunk: the caller decides where chunks end.
     pub(crate) fn next_row(&mut self) -> &mut Vec<u8> {
         self.totals.rows += 1;
         &mut self.chunk
@@ -253,7 +255,8 @@ pub(crate) fn read_block(input: &mut impl Read, part: Part) -> Result<Option<(u3
         return Err(BlockError::malformed(part, format!("invalid length of {length} bytes")));
     }
     let checksum = read_u32(input)?;
-    // The length is not verified yet, so a larger buffer grows only with the bytes that arrive.
+    // The block's length field may be corrupt, so only a limited buffer is allocated in advance. It grows further only as bytes
+    // actually arrive.
     let mut block = Vec::with_capacity(length.min(2 * SNAPSHOT_CHUNK_MAX_BYTES));
     if input.take(length as u64).read_to_end(&mut block).map_err(read_error)? < length {
         return Err(BlockError::Truncated);
@@ -264,8 +267,8 @@ pub(crate) fn read_block(input: &mut impl Read, part: Part) -> Result<Option<(u3
     Ok(Some((checksum, block)))
 }
 
-/// Reads the rest of the trailer, whose first field was the length that ended the chunks. Its totals must
-/// be those of what was read, and nothing may follow it.
+/// Reads and checks the trailer, except for its first field (a block length of 0), which the caller has already read. The
+/// trailer must match `totals`, the totals of the chunks that were read, and nothing may follow it.
 pub(crate) fn read_trailer(input: &mut impl Read, totals: Totals) -> Result<(), BlockError> {
     let mut trailer = [0; TRAILER_BYTES];
     read_exact(input, &mut trailer[size_of::<u32>()..])?;

@@ -1,4 +1,4 @@
-//! Backups of format 1, a number that two releases gave to different layouts of a row.
+//! Reads backups of format 1. Releases 0.1.0 and 0.1.1 both used that format number, but with different layouts of a row.
 //!
 //! ```text
 //! 0.1.0:  key length | key | created | changed | version | lease |           value length | value
@@ -8,20 +8,20 @@
 //! Lengths have 4 bytes and the other numbers 8. Format 2 has the layout of 0.1.1.
 //!
 //! # Invariants
-//! - Rows that fit the newer layout are never converted, so a backup of 0.1.1 is never misread.
-//! - A chunk of 0.1.0 whose first row has lease 0 never fits the newer layout. That release had no leases, and only its
-//!   iroh client could store another number. After lease 0 the newer layout demands eight zero bytes.
-//!   Those would be an empty value followed by an empty key, and no key is empty.
+//! - Rows that parse in the newer layout are never converted, so a backup of 0.1.1 is never misread.
+//! - A chunk of 0.1.0 whose first row has lease 0 never parses in the newer layout. That layout demands a TTL of eight zero
+//!   bytes after lease 0. In 0.1.0, those bytes would be an empty value followed by an empty key, and no key is empty.
+//! - 0.1.0 had no leases, and only its iroh client could store a lease other than 0.
 
 use super::blocks;
 
 /// The format number that both releases wrote.
 pub(crate) const VERSION: u32 = 1;
 
-/// Bytes of the two revisions and the version, which are the same in both layouts.
+/// The bytes of a row's creation revision, modification revision and version. These fields are the same in both layouts.
 const HISTORY_BYTES: usize = 3 * size_of::<u64>();
 
-/// A lease of 0 and its TTL.
+/// The lease ID and the TTL of a key without a lease, which are both 0.
 const NO_LEASE: [u8; 2 * size_of::<u64>()] = [0; 16];
 
 /// Whether the rows of a chunk have the layout of 0.1.0.
@@ -50,7 +50,7 @@ struct OldRow<'c> {
     value: &'c [u8],
 }
 
-/// Whether a chunk consists of complete rows of one layout.
+/// Whether `take_row`, the parser of one row layout, can parse all of `rows` without leftover bytes.
 fn fits<'c, R>(mut rows: &'c [u8], take_row: impl Fn(&mut &'c [u8]) -> Option<R>) -> bool {
     while !rows.is_empty() {
         if take_row(&mut rows).is_none() {

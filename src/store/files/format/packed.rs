@@ -17,22 +17,25 @@ use aspen_model::limits;
 const PLAIN: u8 = 0;
 const LZ4: u8 = 1;
 
-/// The tag and the length in front of a block.
+/// The length of the header before an LZ4 block: the tag byte and the value's uncompressed length.
 const HEADER_BYTES: usize = 1 + size_of::<u32>();
 
 /// Shortest value that is compressed. Shorter ones shrink by few bytes.
 pub(crate) const COMPRESSED_MIN_BYTES: usize = 512;
 
-/// A value must shrink by at least its length divided by this number to be worth expanding at each read.
+/// A value is stored compressed only if that saves at least its length divided by this number. A smaller saving is not worth
+/// decompressing the value at each read.
 const SAVING_MIN_DIVISOR: usize = 8;
 
 /// One byte of an LZ4 block never expands to more than this many bytes.
 const EXPANSION_MAX_FACTOR: usize = 255;
 
-/// Length from which samples are compressed first, so that an incompressible value costs little time and no copy.
+/// For a value of at least this length, a few small samples are compressed first as a test. An incompressible value then costs
+/// little time and is not copied.
 const SAMPLED_MIN_BYTES: usize = 64 * 1024;
 
-/// The number of samples of a long value. They are spread evenly, and one that shrinks is enough.
+/// The number of samples that test whether a long value is compressible. They are spread evenly over the value, which is
+/// compressed if any of them shrinks.
 const SAMPLES_COUNT: usize = 4;
 
 /// Length of a sample: enough for text to repeat itself.
@@ -55,7 +58,7 @@ pub(crate) enum ExpandError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Value<'a> {
     Plain(&'a [u8]),
-    /// The original length, and the block with its header.
+    /// A compressed value: its uncompressed length, and its LZ4 block including the header.
     Compressed(usize, &'a [u8]),
 }
 
@@ -85,7 +88,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Writes the original bytes to a buffer of their length.
+    /// Writes the uncompressed value to `out`, which must have exactly the value's uncompressed length.
     pub(crate) fn write_to(self, out: &mut [u8]) -> Result<(), ExpandError> {
         assert_eq!(out.len(), self.len(), "the buffer has the value's length");
         match self {
@@ -100,7 +103,7 @@ impl<'a> Value<'a> {
         Ok(())
     }
 
-    /// Appends the original bytes, or nothing if it fails.
+    /// Appends the uncompressed value to `out`. If decompression fails, nothing is appended.
     pub(crate) fn append_to(self, out: &mut Vec<u8>) -> Result<(), ExpandError> {
         if let Self::Plain(plain) = self {
             out.extend_from_slice(plain);
@@ -133,7 +136,8 @@ pub(crate) fn compress(value: &[u8]) -> Option<Vec<u8>> {
     }
     let (mut buffer, packed_bytes) = shrink(value)?;
     let packed = buffer[..packed_bytes].to_vec();
-    // The result is decompressed and compared, because all replicas would store the same wrong bytes of a faulty compressor.
+    // Decompress the result and compare it with the original. A bug in the compressor would otherwise make all replicas store
+    // the same wrong bytes.
     let expanded = &mut buffer[..value.len()];
     Value::unpack(&packed).ok()?.write_to(expanded).ok()?;
     (expanded == value).then_some(packed)

@@ -104,7 +104,7 @@ fn open<T: DeserializeOwned>(record: &[u8]) -> Result<T, DecodeProblem> {
     let expected = u32::from_le_bytes(expected);
     let actual = checksum(version, payload);
     if version != VERSION {
-        // A flipped bit can also raise the version, but then the checksum does not match.
+        // A higher version byte means a newer format only if the checksum matches. Otherwise a flipped bit may have raised it.
         let is_newer = version > VERSION && actual == expected;
         return Err(if is_newer { DecodeProblem::Newer(version) } else { DecodeProblem::Version(version) });
     }
@@ -123,7 +123,7 @@ pub(crate) fn decode<T: DeserializeOwned>(payload: &[u8]) -> Result<T, DecodePro
     }
 }
 
-/// A record as an Aspen of the next version may write it.
+/// Encodes a value as a record with a newer format version, as a future release of Aspen might write it.
 #[cfg(test)]
 pub(crate) fn encode_newer<T: Serialize>(value: &T) -> Vec<u8> {
     let mut record = encode_checksummed(value);

@@ -1,14 +1,14 @@
-//! Counts the keys of a range at a revision, without going through all of them each time.
+//! Counts the keys of a range at a revision, without scanning all of them each time.
 //!
-//! etcd's API reports the exact number of keys in the range with every page. A count that passes through a large range
-//! therefore leaves a census behind: the number of keys in each of many consecutive spans. Later counts at that revision
-//! add up the spans, and scan only the two ends of their range. The census of another revision is derived from an
-//! existing one and the changes between the two, if that is less work than to count again.
+//! etcd's API reports the exact number of keys in the range with every page. So a count that scans a large range divides it into
+//! consecutive subranges, called spans, and caches the number of keys in each. The spans of one revision are called a census.
+//! Later counts at that revision add up the spans, and scan only the two ends of their range. The census of another revision is
+//! derived from an existing census and the changes between the two revisions, if that is less work than counting again.
 //!
-//! A census is a cache. It is local to a node, and what it says of a revision never changes.
+//! A census is only a cache, local to one node. Its counts stay correct, because the keys at a given revision never change.
 //!
 //! # Invariants
-//! The spans of a census do not overlap. At most `CENSUSES_MAX_COUNT` are kept, each with one span for about
+//! The spans of a census do not overlap. At most `CENSUSES_MAX_COUNT` censuses are kept, each with one span for about
 //! `SPAN_ROWS` keys.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -25,20 +25,23 @@ use crate::mvcc::encoding::{self, ChangeHeader, ChangeId, Previous};
 use crate::mvcc::error::StateError;
 use crate::mvcc::table::Table;
 
-/// Rows that are scanned for one span, a key range whose count is cached. Once a range's spans are cached, counting it scans up to three
-/// times as many rows, which takes about a millisecond.
+/// The number of rows in one span, a key range whose count is cached. Counting a range whose spans are cached scans at most
+/// three times this many rows, which takes about a millisecond.
 const SPAN_ROWS: usize = if cfg!(test) { 4 } else { 1_024 };
 
-/// Keys above which a span that has grown by later writes is counted again, and so is split.
+/// The most keys in a cached span. A span that later writes have grown beyond this is dropped, so the next count scans its keys
+/// again and caches them as smaller spans.
 const SPAN_MAX_KEYS: u64 = 4 * SPAN_ROWS as u64;
 
 /// The most revisions whose key counts are cached: one for each large list that is read at the same time.
 const CENSUSES_MAX_COUNT: usize = 32;
 
-/// The most rows that are read to derive one revision's key counts from another's. That takes one step, of a fraction of a second.
+/// The most rows of changes that are read to derive one revision's cached key counts from another revision's. They are all read
+/// in one step, which takes a fraction of a second.
 const DERIVE_MAX_ROWS: u64 = 500_000;
 
-/// Bytes of a change that take about as long to read as one more row.
+/// When the work of reading a change is estimated, this many bytes of it count as one more row, because they take about as long
+/// to read.
 const ROW_BYTES: usize = 512;
 
 /// A node's cached key counts, with one census for each revision, the most recently used one first.
@@ -119,8 +122,9 @@ impl Count {
 }
 
 impl Spans {
-    /// Moves a scan over the spans that follow it without a gap and lie within its range, and adds their keys to `total`.
-    /// Returns the start of the next span.
+    /// Advances `scan` without reading keys, over the cached spans that start at its position, follow each other without a gap,
+    /// and lie within its range. Adds their key counts to `total`. Returns the first key of the next cached span after the new
+    /// position.
     fn skip(&self, scan: &mut Scan, total: &mut u64) -> Option<Bytes> {
         let rest = scan.rest().clone();
         let mut reached = &rest.key;
@@ -137,7 +141,8 @@ impl Spans {
         self.0.range::<Bytes, _>((Excluded(reached), Unbounded)).next().map(|(start, _)| start.clone())
     }
 
-    /// Caches a key range's count, unless it overlaps a cached range. Without `is_long`, it must also start where a cached range ends.
+    /// Caches the key count of the range from `start` to `span.end`, unless it overlaps a cached range. If `is_long` is false,
+    /// the count is cached only if the range also starts exactly where a cached range ends.
     fn add(&mut self, start: &Bytes, span: Span, is_long: bool) {
         let end_before = self.0.range::<Bytes, _>(..&span.end).next_back().map(|(_, before)| &before.end);
         let fits =
@@ -156,8 +161,8 @@ impl Spans {
         }
     }
 
-    /// Updates the spans from revision `from` to revision `to`. Returns false, and leaves them unusable, if
-    /// that takes more than `rows_left`.
+    /// Adjusts the spans' key counts from revision `from` to revision `to`, by reading the changes in between. If that takes
+    /// more than `rows_left` rows, it returns false and leaves the counts unusable.
     fn move_between(
         &mut self,
         source: &Source<'_>,
@@ -180,7 +185,8 @@ impl Spans {
                 self.0.range_mut::<[u8], _>((Unbounded, Included(changed.key))).next_back()
                 && changed.key < span.end
             {
-                // Changes are undone in ascending order too, so an intermediate count may be negative.
+                // When moving to an earlier revision, the changes are undone oldest first, not newest first. A count may thus be
+                // negative in between, so the addition wraps.
                 span.keys = span.keys.wrapping_add_signed(if from < to { added } else { -added });
             }
         }
@@ -208,7 +214,8 @@ impl Censuses {
     }
 }
 
-/// Derives the key counts for a scan from the cached revision that saves the most work. They are empty if none saves any.
+/// Derives the key counts at a scan's revision from those of another revision in `known`. It picks the revision that saves the
+/// most scanning, and returns no counts if none saves any.
 fn derive(source: &Source<'_>, scan: &Scan, known: &[Census]) -> Result<Spans, StateError> {
     let before = scan.before().revision;
     let usable = known

@@ -29,7 +29,7 @@ const _: () = assert!(FRAMING_MAX_BYTES <= limits::KV_OVERHEAD_BYTES);
 pub(super) struct EncodedKeys {
     field: u32,
     bytes: Vec<u8>,
-    /// Each row that is stored in two parts is joined here.
+    /// A reusable buffer for reading long rows, which are stored in two parts and must be joined.
     pub(super) row_buffer: BytesMut,
 }
 
@@ -69,8 +69,9 @@ impl EncodedKeys {
         }
     }
 
-    /// The bytes, in a buffer that they nearly fill. A short chunk is copied, because a large allocation that is shrunk
-    /// can keep a whole page, and a transaction has a chunk for each operation.
+    /// Returns the encoded bytes with little spare capacity. If they fill less than 7/8 of their buffer, they are copied to a
+    /// new one. Shrinking the buffer in place could keep a whole memory page, and a transaction has one such buffer for each
+    /// operation.
     pub(super) fn finish(self) -> Vec<u8> {
         let is_short = self.bytes.len() < self.bytes.capacity() / 8 * 7;
         if is_short { self.bytes.as_slice().to_vec() } else { self.bytes }

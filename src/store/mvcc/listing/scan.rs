@@ -23,9 +23,10 @@ use crate::mvcc::tables::{Rows, Slice, Tables};
 #[derive(Clone, Debug)]
 pub(crate) struct Scan {
     rest: KeyRange,
-    /// The scan sees the changes before this one.
+    /// The point in the history at which the scan reads: it sees only the changes before this change.
     before: ChangeId,
-    /// The change at which to resume, if the scan paused while it walked back through the history of the first key of `rest`.
+    /// Set if the scan paused while it was walking back through the changes of one key, the first of `rest`. The walk resumes at
+    /// this change.
     followed: Option<Previous>,
 }
 
@@ -38,7 +39,8 @@ pub(crate) enum Pause {
     OutOfRows,
 }
 
-/// A key, its metadata and stored value length if it is live, and its last change.
+/// One key that a scan has found: the key itself; its metadata and, if recorded, its value's length (`None` if the key is
+/// deleted); and its last change.
 type Entry = (Slice, Option<(KeyMeta, Option<usize>)>, Previous);
 
 impl Scan {
@@ -59,8 +61,8 @@ impl Scan {
         (self.rest.key, self.followed) = (key, None);
     }
 
-    /// Visits keys in order until `visit` returns false. Each key and each change uses one of `rows_left`.
-    /// `next` is the first change that the tables do not hold.
+    /// Visits keys in order until `visit` returns false. Each key and each past change that is read decrements `rows_left`, and
+    /// the scan pauses at zero. `next` is the position just after the last change in `tables`.
     pub(crate) fn run(
         &mut self,
         tables: &Tables,
@@ -108,7 +110,7 @@ impl Scan {
         Ok(Pause::Ended)
     }
 
-    /// Moves `reached` back through a key's changes until it precedes the scan's point. Returns false if
+    /// Moves `reached` back along a key's chain of changes, to the last change before `self.before`. Returns false if
     /// `rows_left` runs out first.
     fn follow(
         &self,
@@ -131,7 +133,7 @@ impl Scan {
 /// The live keys of a range, merged with its tombstones if those are wanted.
 #[expect(clippy::large_enum_variant, reason = "it lives on the stack for one scan")]
 pub(super) enum Entries {
-    /// A single key needs no iterator, so it can be found in memory alone.
+    /// The range is a single key. It is looked up without an iterator, so the lookup need not touch the disk if the key is in memory.
     One(Option<Entry>),
     Range {
         keys: Peekable<Rows>,
@@ -176,7 +178,8 @@ impl Entries {
 
 type Row = Result<(Slice, Slice), StateError>;
 
-/// Whether a tombstone comes before the next live key. A failed row goes first, so that its error is seen.
+/// Whether `tombstone` is to be returned before the next live key. A row that could not be read comes first, so that its error
+/// is reported.
 fn comes_first(tombstone: &Row, key: Option<&Row>) -> bool {
     match (tombstone, key) {
         (Err(_), _) | (_, None) => true,

@@ -1,8 +1,9 @@
-//! Adds up the sizes of the keys of a prefix and of their history, in steps.
+//! Adds up the sizes of the keys under a prefix and of their old versions, in short steps.
 //!
 //! # Invariants
 //! - No view of the state is held between steps, so each key counts as it is when the scan reaches it.
-//! - The memory does not depend on the number of keys. The keys of a group are adjacent, so every row is exact.
+//! - Memory use does not depend on the number of keys. Keys are grouped by their next path segment after the prefix. A group's
+//!   keys are adjacent, so its total is complete before the next group begins, and every reported total is exact.
 
 use aspen_model::json::{DuReplyForm, KeyName, SizeForm};
 use aspen_model::{KeyRange, Revision, next_key};
@@ -19,17 +20,17 @@ use crate::mvcc::value::open_change;
 /// The most prefixes, and the most keys, that the reply lists. Only the largest ones are kept.
 const ROWS_MAX_COUNT: usize = 200;
 
-/// Bytes after which a step ends. It takes a few milliseconds.
+/// A step of the scan ends once it has read this many bytes, which takes a few milliseconds.
 const STEP_MAX_BYTES: usize = 1024 * 1024;
 
-/// The bytes that a step is charged for each lookup of a row.
+/// The fixed cost of looking up a row. These bytes count towards `STEP_MAX_BYTES` in addition to the row's length.
 const LOOKUP_BYTES: usize = 1024;
 
 /// A scan in progress that adds up the sizes of a prefix's keys and of their history.
 pub struct SizeScan {
     /// The keys that are not visited yet, or `None` once the scan is done.
     rest: Option<KeyRange>,
-    /// The key in whose history the last step has ended.
+    /// The key whose versions the last step was counting when it ended. The next step resumes there.
     paused: Option<Versions>,
     /// The totals of the current group: the keys that share their next path segment after the prefix.
     group: SizeForm,
@@ -38,7 +39,7 @@ pub struct SizeScan {
     reply: DuReplyForm,
 }
 
-/// The versions of one key, from the newest to the oldest.
+/// The progress of adding up one key's versions, from the newest to the oldest.
 struct Versions {
     key: Bytes,
     next: Previous,
@@ -108,7 +109,7 @@ impl SizeScan {
 }
 
 impl Versions {
-    /// Counts one version, and returns the bytes that it has read.
+    /// Adds the size of the key's next older version to its totals. Returns the number of bytes read.
     fn count_next(&mut self, tables: &Tables, compacted: Revision) -> Result<usize, StateError> {
         let at = match std::mem::replace(&mut self.next, Previous::None) {
             Previous::Put(at) => at,
@@ -147,7 +148,7 @@ fn weight(size: &SizeForm) -> u64 {
     size.bytes + size.history_bytes
 }
 
-/// Inserts a row into a sorted list of the largest ones.
+/// Inserts `row` into `largest`, which is sorted by descending size, and keeps only the first `ROWS_MAX_COUNT` rows.
 fn rank(largest: &mut Vec<SizeForm>, row: SizeForm) {
     if weight(&row) > 0 {
         largest.insert(largest.partition_point(|other| weight(other) >= weight(&row)), row);

@@ -1,7 +1,7 @@
-//! Lists keys in another order than that of the table, in bounded memory.
+//! Lists keys in an order other than ascending by key, such as by revision or by value, in bounded memory.
 //!
-//! Each pass scans the whole range and selects the keys that come next, as many as the limit asks for and the memory
-//! holds. A list that fits into memory takes one pass.
+//! The sort works in passes. Each pass scans the whole range and selects the keys that come next in the requested order: as many
+//! as the request's limit allows and as fit into memory. A list that fits into memory takes one pass.
 
 use std::cmp::Ordering;
 
@@ -14,23 +14,24 @@ use crate::mvcc::encoding::KeyMeta;
 use crate::mvcc::error::StateError;
 use crate::mvcc::read;
 
-/// The memory for selected keys that a sort may use before `grant_memory` is called. Its candidates may grow to twice as much before the
-/// surplus is dropped.
+/// The most bytes of keys that one pass of a sort may select, until `grant_memory` raises that limit. While the pass scans, it
+/// may hold twice as much before it drops the keys that sort last.
 const SMALL_BYTES: usize = if cfg!(test) { 3 * ENTRY_BYTES } else { 32 * 1024 };
 
-/// The most memory for selected keys, however much is granted.
+/// The most bytes of keys that one pass of a sort may select, however much memory `grant_memory` gives it.
 const LARGE_BYTES: usize = if cfg!(test) { 5 * ENTRY_BYTES } else { 32 * 1024 * 1024 };
 
 /// Memory that a selected key takes beside its bytes.
 const ENTRY_BYTES: usize = size_of::<Entry>() + 32;
 
-/// Bytes of a value that take about as long to read as one row.
+/// When a sort by value limits the work of a step, this many bytes of values count as one row, because they take about as long
+/// to read.
 const ROW_BYTES: usize = 512;
 
-/// A key, with its value only if that decides the order.
+/// A key to be sorted, with its metadata. It includes the value only if the keys are sorted by value.
 pub(super) type Entry = (KeyValue, KeyMeta);
 
-/// An order other than that of the table.
+/// A requested sort order other than ascending by key, which is the table's own order.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Order {
     pub(crate) target: SortTarget,
@@ -62,14 +63,16 @@ impl Order {
 pub(super) struct Sort {
     order: Order,
     whole: Scan,
-    /// The current scan of the whole range, or `None` while the keys that it has selected are returned.
+    /// The scan of the current pass over the whole range. It is `None` between passes, while the keys that the last pass
+    /// selected are being returned.
     pass: Option<Scan>,
     /// During a pass, the candidates in any order. After the pass, the selected keys in reverse order.
     entries: Vec<Entry>,
     entries_bytes: usize,
     /// The last key that an earlier pass selected.
     after: Option<KeyValue>,
-    /// The first key that this pass has left out.
+    /// The first key, in sort order, that this pass has dropped for lack of memory or because of the limit. Keys that sort after
+    /// it are ignored for the rest of the pass.
     cutoff: Option<KeyValue>,
     max_bytes: usize,
     needs_memory: bool,
@@ -93,7 +96,7 @@ impl Sort {
         }
     }
 
-    /// Whether the sort cannot continue before [`Self::grant_memory`].
+    /// Whether the sort is paused until [`Self::grant_memory`] gives it more memory.
     pub(super) fn needs_memory(&self) -> bool {
         self.needs_memory
     }
@@ -176,7 +179,7 @@ impl Sort {
         }
     }
 
-    /// Sorts the candidates, and keeps those that are wanted and fit.
+    /// Sorts the collected keys, and keeps at most the first `wanted` of them, as far as they fit into the sort's memory.
     fn prune(&mut self, wanted: usize) {
         self.entries.sort_unstable_by(|(left, _), (right, _)| self.order.compare(left, right));
         let mut kept = 0;

@@ -1,4 +1,5 @@
-//! The changes of checkpoints as checksummed blocks, which can be written to a database in any number of transactions.
+//! Encodes the changes of checkpoints as checksummed blocks, and later writes those blocks to a database, in any number of
+//! transactions. A defragmentation uses them to bring its copy of the state up to date.
 //!
 //! Only the process that has encoded a block reads it, so the encoding may change.
 
@@ -16,13 +17,14 @@ use crate::mvcc::table::Table;
 
 #[derive(Serialize, Deserialize)]
 enum Block {
-    /// Tables replace others, as in a restore.
+    /// Some tables are replaced or emptied, as in a restore. For each table, this holds the number of the table whose rows it
+    /// gets, or `None` if it is emptied.
     Moves([Option<u8>; Table::COUNT]),
-    /// Keys of one table, each with its row unless that is removed.
+    /// A table's number and changed keys of that table. Each key has its new row, or `None` if the row is removed.
     Rows(u8, Vec<(Bytes, Option<Bytes>)>),
 }
 
-/// Appends the blocks of one checkpoint.
+/// Encodes the changes of one checkpoint as blocks, and appends them to `out`.
 pub(crate) fn encode_changes(changes: &FrozenChanges, out: &mut impl Write) -> io::Result<()> {
     let mut write = |block: Block| {
         write_block(out, &postcard::to_allocvec(&block).expect("a block has only numbers and bytes"))
@@ -55,7 +57,7 @@ pub(crate) fn encode_changes(changes: &FrozenChanges, out: &mut impl Write) -> i
     Ok(())
 }
 
-/// Writes the changes in a block whose checksum was verified.
+/// Applies the changes in one block to the database. The caller has verified the block's checksum.
 pub(crate) fn write_change_block(transaction: &WriteTransaction, block: &[u8]) -> Result<(), StateError> {
     let table = |id| Table::from_id(id).expect("this process has encoded the table");
     match postcard::from_bytes(block).expect("this process has encoded the block") {

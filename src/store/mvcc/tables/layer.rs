@@ -1,4 +1,5 @@
-//! Changes of rows in memory. One thread writes them, while others read what was there after an earlier write.
+//! A layer of changed rows in memory. It keeps several versions of a row, so one thread can write while others read the rows as
+//! they were after an earlier write.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};

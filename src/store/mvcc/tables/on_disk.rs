@@ -36,7 +36,8 @@ impl Deref for DiskSlice {
     }
 }
 
-/// A table, and the second table that holds the first parts of its long rows (`split_rows.rs`), if it has one.
+/// A table of the state, with its companion table on disk if it has one. A long row is stored in two parts, and the companion
+/// holds the first part, called the body (`split_rows.rs`).
 #[derive(Clone)]
 struct Bodies(Table, Option<Arc<ReadOnlyTable<Raw, Raw>>>);
 
@@ -93,8 +94,8 @@ pub(crate) struct DiskTables {
 }
 
 impl DiskTables {
-    /// Opens the tables of the newest commit. `keeps_open` owns the database, and lives as long as the
-    /// tables.
+    /// Opens the tables as of the database's newest commit. `keeps_open` is the database's owner. The result holds on to it, so
+    /// that the database stays open while the tables are in use.
     pub(crate) fn open(
         database: &Database,
         keeps_open: Arc<dyn Send + Sync>,
@@ -133,7 +134,7 @@ impl DiskTables {
     }
 }
 
-/// Takes a key with its new row, or with `None` if the row is removed.
+/// A callback that receives a key with its new row, or with `None` if the row is removed.
 type VisitChange<'v> = &'v mut dyn FnMut(&[u8], Option<&[u8]>) -> Result<(), StateError>;
 
 /// One table in a write transaction.
@@ -153,7 +154,8 @@ impl<'t> OpenTable<'t> {
         Ok(Self { table, rows: open(table.name())?, bodies })
     }
 
-    /// Writes the changes that `changes` visits in the order of their keys. `changes` is called twice.
+    /// Writes changes to this table. `changes` must pass each change to the callback that it is given, in key order. It is
+    /// called twice: first for the keys up to the table's last key, and then for the keys to append.
     pub(super) fn write(
         &mut self,
         changes: impl Fn(VisitChange<'_>) -> Result<(), StateError>,
@@ -252,7 +254,8 @@ pub(crate) fn append_rows<S: Deref<Target = [u8]>>(
     })
 }
 
-/// Converts the error of an append. A key that is out of order means that a page of the source is misplaced.
+/// Converts the error from appending a row to a table. If the key was out of order, the database from which the rows are copied
+/// is corrupt: one of its pages is misplaced.
 fn not_appended(table: Table, key: &[u8], error: CursorError) -> StateError {
     match error {
         CursorError::Storage(error) => StateError::database(error),

@@ -19,7 +19,7 @@ const SCAN_ROWS: usize = 64;
 /// The changes of a range of rows, in the order of their keys, as of one write.
 pub(super) struct Scan {
     copied: VecDeque<(Bytes, Option<Bytes>)>,
-    /// The rows that are not copied yet, if there are any.
+    /// The part of the range whose rows this scan has not yet copied into its buffer, if any.
     rest: Option<Rest>,
 }
 
@@ -40,7 +40,7 @@ impl Scan {
         Self { copied: VecDeque::new(), rest: Some(Rest::Spilled(Box::new(rows))) }
     }
 
-    /// Copies the next rows if all earlier ones are taken. It must precede [`Self::next_key`].
+    /// Copies the next rows into the scan's buffer, if that is empty. Call this before [`Self::next_key`].
     pub(super) fn refill(&mut self) -> Result<(), StateError> {
         while self.copied.is_empty()
             && let Some(rest) = self.rest.take()

@@ -12,8 +12,8 @@ use crate::mvcc::table::Table;
 
 pub(super) type Raw = &'static [u8];
 
-/// The format that stores each row in one part. Release 0.1.1 uses it, but neither writes nor checks its number. Format 1 is that of
-/// release 0.1.0, whose tables have other names.
+/// The database format that stores each row in one part. Release 0.1.1 uses this format, but neither writes nor checks a format
+/// number. Format 1 belongs to release 0.1.0, whose tables have other names.
 const WHOLE_ROWS_FORMAT: u32 = 2;
 
 /// The newest format, which has the tables of [`super::split_rows`].
@@ -22,7 +22,7 @@ const SPLIT_ROWS_FORMAT: u32 = 3;
 /// The table that holds the format. It is no part of the replicated state. Must stay stable.
 const FORMAT_TABLE: TableDefinition<(), u32> = TableDefinition::new("format");
 
-/// What the names of discarded tables begin with. They are no part of the state.
+/// The name prefix of tables that were replaced and wait to be deleted. They are no part of the state.
 const DISCARDED: &str = "discarded-";
 
 pub(super) const fn named(name: &str) -> TableDefinition<'_, Raw, Raw> {
@@ -72,12 +72,14 @@ fn create_missing(transaction: &WriteTransaction, splits_rows: bool) -> Result<(
     names.try_for_each(|name| transaction.open_table(named(name)).map(drop).map_err(StateError::database))
 }
 
-/// The tables of the database that hold a table of the state.
+/// The names of the database tables that store one table of the state: the table itself, and possibly a second one for the first
+/// parts of long rows.
 fn names_of(table: Table, splits_rows: bool) -> impl Iterator<Item = &'static str> {
     [table.name()].into_iter().chain(bodies_of(table).filter(|_| splits_rows))
 }
 
-/// Renames tables as `below` specifies. The rows of replaced tables are removed later.
+/// Replaces or empties tables by renaming them, as for a restore. For each table, `below` names the table whose rows it gets, or
+/// `None` for no rows. The rows of replaced tables are deleted later.
 pub(super) fn move_tables(transaction: &WriteTransaction, below: &Below) -> Result<(), StateError> {
     if *below == SAME_BELOW {
         return Ok(());

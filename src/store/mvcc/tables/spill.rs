@@ -27,7 +27,8 @@ use crate::runtime;
 /// The largest page cache of one file. Rows are mostly appended and then read in order, so more would not help.
 const CACHE_MAX_BYTES: usize = 16 * 1024 * 1024;
 
-/// Bytes of changes between two syncs of the file. The kernel would otherwise write it in one burst, which delays the log's syncs.
+/// The temporary file is synced each time that this many bytes of changes were added. The kernel would otherwise write the file
+/// in one burst, which delays the syncs of the Raft log.
 const SYNC_INTERVAL_BYTES: usize = 16 * 1024 * 1024;
 
 /// When and where large writes move their changes from memory to temporary files.
@@ -35,7 +36,7 @@ pub(crate) struct SpillArea {
     /// The memory that the changes of one write may take.
     pub(crate) threshold_bytes: usize,
     pub(crate) disk: Arc<dyn Disk>,
-    /// Returns an unused path, whose file the next start would delete.
+    /// Returns an unused path for a temporary file. If a file is left there, the node's next start deletes it.
     pub(crate) new_path: Box<dyn Fn() -> PathBuf + Send + Sync>,
 }
 
@@ -44,7 +45,7 @@ pub(crate) struct SpillArea {
 pub(super) struct Spilled {
     pub(super) tables: Arc<DiskTables>,
     pub(super) file: Arc<SpillFile>,
-    /// The memory that these changes took.
+    /// The memory that these changes took before they were moved to the file.
     pub(super) bytes: usize,
 }
 
@@ -58,7 +59,8 @@ pub(super) struct SpillFile {
 }
 
 impl SpillArea {
-    /// Adds a layer to the file with the `earlier` changes of its write, or else to a new file.
+    /// Writes a layer's changes to a temporary file. If the same write has already moved `earlier` changes to a file, that file
+    /// is used. Otherwise a new file is created.
     pub(super) fn spill(&self, layer: &Layer, earlier: Option<&Spilled>) -> io::Result<Spilled> {
         let file = earlier.map_or_else(|| self.create(), |earlier| Ok(earlier.file.clone()))?;
         let (taken_bytes, free_bytes) =
@@ -84,7 +86,7 @@ impl SpillArea {
 }
 
 impl SpillFile {
-    /// Adds the changes of a layer to the `earlier_bytes` of changes that the file has.
+    /// Writes a layer's changes to this file. `earlier_bytes` is the size of the changes that the file already holds.
     fn add(self: Arc<Self>, layer: &Layer, earlier_bytes: usize) -> Result<Spilled, StateError> {
         let database = self.database.as_ref().expect("the database is open until the file is dropped");
         let bytes = earlier_bytes + layer.bytes();

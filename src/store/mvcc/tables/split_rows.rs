@@ -1,25 +1,25 @@
-//! Rows that are a little longer than a page, stored in two parts.
+//! Stores rows that are a little longer than a page in two parts, to save disk space.
 //!
-//! redb gives a long row a page of its own, whose size is a power of two, so a value of 4 KiB would take 8 KiB. The start of
-//! such a row, its body, fills a page of a second table exactly. The rest stays in the row's own table, behind a marker, and
-//! shares its page with others. Only the tables of changes have values that long.
+//! redb gives a long row a page of its own, whose size is a power of two, so a value of 4 KiB would take 8 KiB. Such a row is
+//! therefore split. Its first part, called the body, exactly fills a page of a second table. The rest stays in the row's own
+//! table, prefixed with `MARKER`, and shares a page with other rows. Only the tables of changes have rows that long.
 //!
 //! # Invariants
-//! A row has a body exactly if it begins with the marker. Nothing above the tables on disk sees the parts.
+//! A row has a body if and only if its stored bytes begin with the marker. Code above the tables on disk sees only complete rows.
 
 use bytes::{Bytes, BytesMut};
 
 use crate::mvcc::encoding::ChangeId;
 use crate::mvcc::table::Table;
 
-/// Marks a row whose first part is in a second table. No checksummed row begins with these bytes, because they are not a valid
-/// postcard length. Must stay stable.
+/// The prefix of a stored row whose first part is in a second table. No ordinary checksummed row begins with these bytes,
+/// because they are not a valid postcard length. Must stay stable.
 const MARKER: [u8; 16] = [0xff; 16];
 
 /// The smallest page.
 const PAGE_BYTES: usize = 4096;
 
-/// What a page takes beside the value of its only row: its header, two lengths and the key.
+/// The bytes that a redb page with a single row needs in addition to the row's value: the page header, two lengths and the key.
 const PAGE_OVERHEAD_BYTES: usize = 12 + ChangeId::KEY_BYTES;
 
 /// The name of the table with the first parts (bodies) of a table's long rows. Must stay stable.
@@ -31,8 +31,8 @@ pub(super) const fn bodies_of(table: Table) -> Option<&'static str> {
     }
 }
 
-/// Splits a long row into a first part that fills a page and a marked rest. It does so if that saves space, or if the
-/// row begins with the marker.
+/// Splits a long row into a first part that exactly fills a page, and the rest prefixed with `MARKER`. A row is split if that
+/// saves space, or if it happens to begin with `MARKER`. Otherwise this returns `None`.
 pub(super) fn split(row: &[u8]) -> Option<(&[u8], Vec<u8>)> {
     let page_bytes = (row.len() + PAGE_OVERHEAD_BYTES).next_power_of_two() / 2;
     let body_bytes = page_bytes.saturating_sub(PAGE_OVERHEAD_BYTES);

@@ -14,8 +14,8 @@ use crate::mvcc::table::Table;
 /// Size of the shared buffers into which keys and short rows are copied. A buffer is freed when its last slice is dropped.
 const BLOCK_BYTES: usize = 16 * 1024;
 
-/// The most rows of one request that are listed for undoing it. With more, the whole layer is searched
-/// instead.
+/// The most written rows that are listed so that a request can be undone. If a request writes more, undoing it searches the
+/// whole newest layer in memory instead.
 const WRITTEN_MAX_COUNT: usize = if cfg!(test) { 6 } else { 16 * 1024 };
 
 /// The only writer of the tables. A view that is taken from it sees all earlier writes, and no later ones.
@@ -25,13 +25,15 @@ pub(crate) struct TableWriter {
     tables: Tables,
     /// The rows that were written since the last [`Self::begin`], each with the number of its write.
     written: Vec<(Table, Bytes, u64)>,
-    /// Whether the tables hold a part of a batch, because it is in progress or has failed.
+    /// Whether a batch of log entries is only partly applied to the tables, because it is in progress or has failed.
     is_partial: bool,
-    /// The unused part of the buffer that keys and short rows share. Clients' values stay out of it, because a reply would pin it all.
+    /// The unused end of the shared buffer into which keys and short rows are copied. Clients' values are not copied there,
+    /// because a reply that refers to one value would keep the whole buffer in memory.
     block: BytesMut,
     /// The buffer in which short rows are encoded.
     row: Vec<u8>,
-    /// Where large writes spill their changes. If it is `None`, all changes stay in memory.
+    /// Where writes that are too large for memory create temporary files for their changes. If it is `None`, all changes stay in
+    /// memory.
     spill_area: Option<SpillArea>,
     placement: Placement,
     /// Whether the current request must not move its changes to a temporary file.
@@ -92,11 +94,13 @@ impl TableWriter {
         self.spill_area.as_ref().map_or(usize::MAX, |area| area.threshold_bytes)
     }
 
-    /// Moves changes to a temporary file, so that those since the last savepoint take about twice the spill threshold of memory at most. A
-    /// write must call this between its rows if they can be much larger than its request.
+    /// Moves changes to a temporary file if needed, so that the changes since the last savepoint take at most about twice
+    /// `spill_threshold_bytes` of memory. A write must call this between rows if its changes can be much larger than its
+    /// request, as with the deletion of a range.
     ///
-    /// The first rows stay where they are, and the others get a layer of their own. So a rollback only drops that layer,
-    /// and never has to change its file.
+    /// The rows up to the threshold stay in the layer that they share with earlier writes. Later rows get a layer of their own,
+    /// and only that layer is moved to the file. So a rollback only drops that layer, and never has to change the file.
+    ///
     /// After an error, the caller must roll the request back.
     pub(crate) fn spill_if_full(&mut self) -> Result<(), StateError> {
         let Some(area) = self.spill_area.as_ref().filter(|_| !self.stays_in_memory) else { return Ok(()) };
@@ -128,8 +132,9 @@ impl TableWriter {
         self.placement = Placement::Shared { earlier_bytes: self.tables.layers[0].layer.bytes() };
     }
 
-    /// Applies a batch. If that fails or panics, the tables stay partial permanently, and must be neither
-    /// published nor checkpointed. The exception is `NotInMemory`, after which nothing has changed.
+    /// Applies a batch of log entries by running `apply`. If `apply` fails or panics, the tables permanently hold a part of the
+    /// batch, and must be neither shown to readers nor checkpointed. The exception is the error `NotInMemory`, after which
+    /// nothing has changed.
     pub(crate) fn batch<T>(
         &mut self,
         apply: impl FnOnce(&mut Self) -> Result<T, StateError>,
@@ -243,15 +248,15 @@ impl TableWriter {
         unsaved.map(StackedLayer::memory_bytes).sum()
     }
 
-    /// Like [`Self::unsaved_bytes`], but without the oldest oversized layer. Its checkpoint takes seconds,
-    /// and other writes must continue meanwhile.
+    /// Like [`Self::unsaved_bytes`], but does not count the oldest layer that a single batch has made oversized. Checkpointing
+    /// such a layer takes seconds, and other writes must continue meanwhile.
     pub(crate) fn backlog_bytes(&self) -> usize {
         let oversized = self.tables.layers.iter().rev().find(|stacked| stacked.is_oversized);
         self.unsaved_bytes() - oversized.map_or(0, StackedLayer::memory_bytes)
     }
 
-    /// Marks the newest layer as oversized, and starts a new one. It is called after one batch alone has
-    /// changed enough for a checkpoint.
+    /// Marks the newest layer as oversized, and starts a new layer. It is called after a single batch has changed so much that a
+    /// checkpoint is due.
     pub(crate) fn end_oversized_layer(&mut self) {
         Arc::make_mut(&mut self.tables.layers)[0].is_oversized = true;
         self.written.clear();

@@ -1,12 +1,13 @@
 //! Migrates a data directory of release 0.1.0.
 //!
 //! 1. The new state and the new log are written beside the old files, made durable, and verified.
-//! 2. One transaction raises the format in the metadata. This is the commit point: both earlier releases refuse the
+//! 2. One transaction raises the format number in the metadata. This is the commit point: releases 0.1.0 and 0.1.1 refuse the
 //!    directory from then on.
 //! 3. The old log and snapshots are removed, and the new state takes the name of the old one.
 //!
-//! After a crash before step 2 the old release still runs on the directory, and the next migration begins again. After
-//! a later crash it continues with step 2. The start of the node writes a snapshot if the log is purged.
+//! After a crash before step 2, the old release can still run on the directory, and the next migration begins from scratch.
+//! After a later crash, the next migration continues with step 2. If the log is purged, the node writes a snapshot when it
+//! starts.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -30,10 +31,10 @@ use crate::types::LogId;
 use crate::wal::LOG_DIR;
 use crate::wal::import::LogImport;
 
-/// The new state until it replaces the old one. Must stay stable.
+/// The name of the new state's file until it replaces the old state. Must stay stable.
 pub(super) const MIGRATED_STATE_FILE: &str = "state.redb.migrated";
 
-/// The format in the metadata of release 0.1.0. Release 0.1.1 wrote the same number for other files.
+/// The format number in the metadata of release 0.1.0. Release 0.1.1 wrote the same number, although its files are different.
 const OLD_FORMAT: u32 = 1;
 
 /// Page cache of the new state while it is written and verified.
@@ -92,7 +93,7 @@ pub(super) fn stage_of(disk: &dyn Disk, dir: &Path) -> Result<Option<(Stage, Met
     let path = dir.join(METADATA_FILE);
     let metadata = match Metadata::inspect(&path, read_only::open_on(disk, &path, 0)?) {
         Ok(metadata) => metadata,
-        // The regular opening of the directory reports this error.
+        // A newer format leaves nothing to migrate. The error is reported later, when the directory is opened normally.
         Err(metadata::MetadataError::NewerFormat { .. }) => return Ok(None),
         Err(error) => return Err(error.damage_in(&path)),
     };
@@ -102,8 +103,8 @@ pub(super) fn stage_of(disk: &dyn Disk, dir: &Path) -> Result<Option<(Stage, Met
     })
 }
 
-/// Checks that the log continues the state. Returns the state's last entry if that is ahead of the log, which a crash
-/// during the installation of a snapshot leaves.
+/// Checks that the old log continues where the old state ends. If the state is ahead of the log, returns the state's last
+/// applied entry. A crash during the installation of a snapshot can leave it so.
 pub(super) fn state_ahead_of_log(
     disk: &dyn Disk,
     dir: &Path,
@@ -161,7 +162,8 @@ fn write_new(
     progress.begin("replacing the old files", 0)
 }
 
-/// Removes what an attempt has written. The old release has no files of these names.
+/// Removes the new files that a migration attempt has written. This cannot remove old data, because release 0.1.0 has no files
+/// with these names.
 fn remove_new(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     let state = dir.join(MIGRATED_STATE_FILE);
     disk::remove_if_there(disk, &state)?;
@@ -173,7 +175,7 @@ fn remove_new(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
 /// Commits the migration. The new state is renamed last, so its temporary name shows that the migration is
 /// unfinished.
 fn switch(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-    // A format that an earlier attempt has written may not be durable, so it is written again.
+    // An interrupted migration may have raised the format number without making it durable, so the number is always written again.
     metadata::raise_format(disk, dir).map_err(io::Error::other)?;
     let state = dir.join(STATE_FILE);
     remove_files(disk, &dir.join(SNAPSHOT_DIR))?;

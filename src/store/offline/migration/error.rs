@@ -62,7 +62,7 @@ impl From<io::Error> for MigrationError {
     }
 }
 
-/// Converts an error of the new state. Errors of the old state are [`StorageFault`].
+/// Converts an error from the new, migrated state. Errors from reading the old state have the type [`StorageFault`] instead.
 impl From<StateError> for MigrationError {
     fn from(error: StateError) -> Self {
         match error {

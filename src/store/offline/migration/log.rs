@@ -1,6 +1,7 @@
-//! Reads the log of release 0.1.0: `raft.redb`, with a table of entries by index and one of single facts.
+//! Reads the log of release 0.1.0. Its file, `raft.redb`, has a table of entries by index, and a table of single values such as
+//! the vote.
 //!
-//! Entries, votes and log ids are encoded as they are today.
+//! Entries, votes and log IDs have the same encoding as in this build.
 
 use std::path::{Path, PathBuf};
 
@@ -39,7 +40,7 @@ pub(super) struct OldLog {
     pub(super) vote: Option<Vote>,
     pub(super) committed: Option<LogId>,
     pub(super) purged: Option<LogId>,
-    /// The last entry, or the last purged one if there is none.
+    /// The ID of the last entry. If the log has no entries, it is the ID of the last purged entry.
     pub(super) last: Option<LogId>,
 }
 
@@ -53,7 +54,7 @@ impl OldLog {
         let (vote, committed) = (fact(&path, &facts, "vote")?, fact(&path, &facts, "committed")?);
         let purged: Option<LogId> = fact(&path, &facts, "purged")?;
         let last = entries.last().map_err(|error| unreadable(&path, error))?;
-        // Purged entries may still wait to be deleted.
+        // The table may still hold purged entries that wait to be deleted. They do not count as the log's last entry.
         let last = last.filter(|(index, _)| Some(index.value()) > purged.map(|purged| purged.index));
         let last = last.map(|(index, record)| decode(&path, index.value(), record.value())).transpose()?;
         let last = last.map(|entry| entry.log_id).or(purged);
@@ -83,7 +84,7 @@ impl OldLog {
         next_index(self.last) - next_index(self.purged)
     }
 
-    /// The id of an entry, or of the last purged one.
+    /// The log ID at `index`, which may be the index of an entry in the log or of the last purged entry.
     pub(super) fn id_at(&self, index: u64) -> Result<Option<LogId>, StorageFault> {
         if let Some(purged) = self.purged.filter(|purged| purged.index >= index) {
             return Ok((purged.index == index).then_some(purged));

@@ -1,15 +1,16 @@
-//! Reads the state of release 0.1.0, and converts it to today's rows.
+//! Reads the state of release 0.1.0, and converts it to this build's rows.
 //!
 //! | old table | row | becomes |
 //! |---|---|---|
 //! | `data` | key: header and value | a row in `keys`, and the change that set it |
 //! | `tombstones` | key: the change that deleted it | the same row, and that change |
-//! | `history` | change: the key, and what it was before | the change that made it that |
+//! | `history` | change: the key, and what it was before | the key's previous change |
 //! | `staging` | as `data` | `staged_keys` and `staged_changes` |
 //! | `sessions`, `admissions`, `meta` | | the same rows in today's encoding |
 //!
-//! So a change's value comes from `data` or from the undo record of the key's next change. The change's own
-//! undo record names its predecessor.
+//! The old `history` is an undo log: the record of a change holds the key's state before that change. So the value that a change
+//! wrote comes from `data` if it is the key's last change, and otherwise from the undo record of the key's next change. A
+//! change's own undo record names its predecessor.
 //!
 //! # Invariants
 //! Every row is verified, and passed on at once: memory does not grow with the state.
@@ -44,7 +45,7 @@ use crate::types::LogId;
 /// The old state's page cache, which serves one lookup in the history for each key.
 const CACHE_BYTES: usize = 32 * 1024 * 1024;
 
-/// An old table: its name, and the number that the checksums of its rows begin with.
+/// A table of release 0.1.0: its name, and its number, which is the first input to the checksum of each of its rows.
 #[derive(Clone, Copy)]
 struct OldTable(&'static str, u8);
 
@@ -58,7 +59,8 @@ const ADMISSIONS: OldTable = OldTable("admissions", 8);
 
 type Raw = &'static [u8];
 
-/// The header of an undo record. If the key was live, its row follows.
+/// The header of an undo record, in which release 0.1.0 stored what a key was before a change. If the key existed then, its old
+/// row follows the header.
 #[derive(Deserialize)]
 struct Undo {
     key: Bytes,
@@ -108,7 +110,7 @@ pub(super) struct OldState {
     _database: Database,
 }
 
-/// Takes the converted rows.
+/// A callback that receives each converted row, with its table and its key.
 pub(super) type Sink<'s> = dyn FnMut(Table, &[u8], Vec<u8>) -> Result<(), MigrationError> + 's;
 
 /// What a conversion has read.
@@ -219,7 +221,8 @@ struct Conversion<'c, 'p, 's> {
     sink: &'c mut Sink<'s>,
     /// Old rows that were read.
     rows: u64,
-    /// The number of converted changes that had an undo record in the old history. It must end up as the history's row count.
+    /// How many of the changes converted so far had an undo record in the old table `history`. At the end, this must equal that
+    /// table's number of rows.
     undone: u64,
 }
 
@@ -238,7 +241,7 @@ impl Conversion<'_, '_, '_> {
         Ok(keys)
     }
 
-    /// Converts the changes that later ones have superseded. It runs after [`Self::keys`].
+    /// Converts the old versions of keys: the changes that a later change has overwritten. It runs after [`Self::keys`].
     fn history(&mut self, compacted: Revision) -> Result<(), MigrationError> {
         let mut oldest = None;
         let records = self.each(HISTORY, "converting the history", |this, row, undo: Undo, value| {
@@ -260,7 +263,7 @@ impl Conversion<'_, '_, '_> {
         }
     }
 
-    /// Writes the row of a change. A deletion that is compacted has none.
+    /// Writes the new row for one change. A deletion that is already compacted gets no row.
     fn change(
         &mut self,
         at: ChangeId,
@@ -403,7 +406,7 @@ impl Conversion<'_, '_, '_> {
     }
 }
 
-/// Clears the lease field, which had no meaning in that release.
+/// Clears the lease field, which had no meaning in release 0.1.0.
 fn without_lease(live: KeyMeta) -> KeyMeta {
     KeyMeta { lease: 0, ..live }
 }

@@ -1,4 +1,5 @@
-//! Verifies a data directory that is not migrated yet, without changing it. It reads all that a migration reads.
+//! Verifies a data directory of release 0.1.0 that is not migrated yet, without changing it. It reads everything that a
+//! migration would read.
 
 use std::ops::ControlFlow;
 use std::path::Path;

@@ -54,14 +54,15 @@ pub(crate) fn verify_file_on(
     Err(damage)
 }
 
-/// The revision, the key count and the pending removals of members that a state has once all of its log is applied.
+/// What a state would hold once the rest of its log is applied: its revision, its number of keys, and the members that are to be
+/// removed.
 pub(crate) struct Replayed {
     pub(crate) revision: Revision,
     pub(crate) keys: u64,
     pub(crate) departures: BTreeMap<NodeId, Option<NodeId>>,
 }
 
-/// Applies the rest of the log to a state. Nothing is written.
+/// Computes what a state would hold after the rest of its log is applied. No file is changed.
 pub(crate) fn after_replay(
     path: &Path,
     applied: Option<LogId>,

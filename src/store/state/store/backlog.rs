@@ -1,7 +1,9 @@
-//! The changes that are checkpointed while a defragmentation copies the state. They wait for the copy in a temporary file.
+//! The backlog of a defragmentation: the changes that are checkpointed while it copies the state. They are kept in a temporary
+//! file until they can be added to the copy.
 //!
 //! # Invariants
-//! The file stays out of the disk's last reserve. If it cannot be written, the defragmentation fails and the checkpoint does not.
+//! The temporary file never uses the disk's last reserve, which is the free space that is kept for votes, checkpoints and a
+//! restart. If the file cannot be written, the defragmentation fails, but the checkpoint does not.
 
 use std::io;
 use std::sync::Arc;

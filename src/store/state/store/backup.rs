@@ -1,4 +1,4 @@
-//! A backup of the state on disk, or a snapshot of it for etcd, written while entries are applied.
+//! Writes a backup of the state on disk, or a snapshot of it in etcd's format. Entries continue to be applied meanwhile.
 
 use std::io::{self, BufWriter, Write};
 use std::sync::Arc;
@@ -33,8 +33,9 @@ impl Store {
         )
     }
 
-    /// Prepares to read the backup's values in their order on disk, and to sort them by key in a temporary file. Returns `None` if that
-    /// would not be faster, or if the file does not fit beside the backup.
+    /// Prepares a faster way to read a backup's values: in their order on disk, after which they are sorted by key in a
+    /// temporary file. Returns `None` if that would not be faster, or if the disk lacks space for both the temporary file and
+    /// the backup.
     fn read_ahead(&self, space: &Arc<Space>, throttle: &SharedThrottle) -> io::Result<Option<ReadAhead>> {
         let file_bytes = self.file_bytes()?;
         let keys = self.with_alarm_io(|| Ok(Head::load(&self.tables())?.keys))?;
@@ -54,7 +55,8 @@ impl Store {
         space: Arc<Space>,
         export: Export,
     ) -> io::Result<(impl FnOnce() + Send + use<>, GrowingBackup)> {
-        // Measuring needs no timeout here: the client has already waited for the same scan before the first byte.
+        // Measuring the export's size needs no timeout. It repeats a scan of the state that the client has already waited for
+        // once, before it received the first byte.
         let measured = export.clone();
         self.begin_copy(
             space,

@@ -1,7 +1,7 @@
-//! Writes checkpoints, which make the changes in memory durable.
+//! Writes checkpoints, which make the applied changes in memory durable.
 //!
-//! The changes are frozen first, so that entries can be applied and read meanwhile. They are written in one
-//! transaction, once the log is flushed up to their last entry.
+//! A checkpoint first freezes the changes: it sets them apart from later ones, so that entries can be applied and read while it
+//! runs. It then waits until the log is flushed up to the last frozen entry, and writes the changes in one transaction.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -28,7 +28,7 @@ pub(super) const CHECKPOINT_LOG_WAIT_MS: u64 = 1_000;
 /// broken.
 const SNAPSHOT_LOG_WAIT_MS: u64 = 30_000;
 
-/// Rows that one transaction removes from the tables that a restore has replaced.
+/// A restore replaces tables, and their old rows are deleted afterwards. This is the most rows that one transaction deletes.
 const SWEEP_STEP_MAX_ROWS: usize = 4_000;
 
 /// The state of the checkpoint writer.
@@ -55,8 +55,8 @@ impl Store {
         self.with_alarm(|| self.checkpoint_locked(&mut self.checkpointer(), log_wait))
     }
 
-    /// Closes the views whose memory is needed. Then it writes a checkpoint if the changes in memory have reached their limit, and blocks
-    /// until that is done.
+    /// Frees memory before entries are applied. First closes readers' views of old tables, if they keep too much memory alive.
+    /// Then, if the changes in memory have reached their limit, writes a checkpoint and blocks until it is done.
     pub(super) fn make_room(&self) -> Result<(), StateError> {
         let room_bytes = self.room_for_views(&self.writer());
         if self.views.retained_bytes() > room_bytes {
@@ -65,7 +65,7 @@ impl Store {
         let is_full = || self.writer().backlog_bytes() >= self.options.unsaved_max_bytes;
         while is_full() {
             let mut checkpointer = self.checkpointer();
-            // The checkpoint that held the lock may have freed enough memory.
+            // Another checkpoint may have freed enough memory while this thread waited for the lock.
             if !is_full() {
                 break;
             }
@@ -103,8 +103,9 @@ impl Store {
                 return Ok(false);
             }
             let handle = self.handle();
-            // Committed changes must not be written again after an error or a panic below: a restore would replace its
-            // tables a second time, by empty ones.
+            // Stop checkpoints until this one has finished, so that an error or a panic after the commit cannot cause the same
+            // changes to be written again. If the changes include a restore, writing them again would replace the restored
+            // tables with empty ones.
             checkpointer.has_stopped = true;
             if let Err(error) = handle.commit(|transaction| {
                 self.update_format(transaction)?;
@@ -124,7 +125,8 @@ impl Store {
             if !is_leftover {
                 break;
             }
-            // On a slow disk, the next wait for the log can time out at every checkpoint, and the views would keep each written layer.
+            // Switch the views to the newest tables now. On a slow disk, every checkpoint may time out in its next wait for the
+            // log and return early. The views would then keep all checkpointed changes in memory.
             self.move_views()?;
         }
         self.watermarks.count_checkpoint();
@@ -135,7 +137,8 @@ impl Store {
         Ok(true)
     }
 
-    /// Marks the database with the newest format once the cluster is past its first version, and so cannot go back to release 0.1.1.
+    /// Marks the database as having the newest format, unless the cluster still has its first cluster version. At that version,
+    /// a downgrade to release 0.1.1 is still possible.
     pub(super) fn update_format(&self, transaction: &WriteTransaction) -> Result<(), StateError> {
         match admissions::cluster_version(&self.admissions())? {
             ClusterVersion::FIRST => Ok(()),
@@ -157,7 +160,7 @@ impl Store {
         Ok(())
     }
 
-    /// Publishes tables that read the checkpointed changes from the new `tables` on disk.
+    /// After a checkpoint, switches readers to the new `tables` on disk, which now contain the `written` changes.
     fn publish_checkpoint(&self, written: &FrozenChanges, tables: Arc<DiskTables>) {
         let mut writer = self.writer();
         writer.saved(written, tables);
@@ -167,7 +170,8 @@ impl Store {
     /// Waits up to `wait` for the log to be flushed up to `index`. Returns whether it is.
     pub(super) fn log_reaches(&self, index: Option<u64>, wait: Duration) -> bool {
         let deadline = Instant::now() + blocking(wait);
-        // A snapshot from a peer is durable without the log that led to it.
+        // After a snapshot from a peer was installed, the state can be durable beyond the flushed log. So the checkpointed index
+        // counts too.
         while index > self.watermarks.flushed().max(self.watermarks.checkpointed()) {
             if Instant::now() >= deadline {
                 return false;
@@ -254,7 +258,7 @@ impl Store {
                     throttle.end_step();
                 }
                 Ok(false) => return,
-                // The alarm, which stops the node, is raised already.
+                // The failure has already raised the alarm that makes the node exit, so it is only logged here.
                 Err(error) => return error!(%error, "cannot remove the data that a restore replaced"),
             }
         }

@@ -43,9 +43,9 @@ use crate::types::LogId;
 /// The smallest file that is defragmented periodically. The gain for a smaller file is not worth the work.
 const DEFRAG_MIN_BYTES: u64 = 64 * 1024 * 1024;
 
-/// How many times larger than its rows a file must be to be copied. Random inserts leave pages half empty,
-/// and the file grows in large steps, so a factor of two is normal. A copied file must not soon be copied
-/// again.
+/// A file is defragmented periodically only if it is this many times larger than its rows. A factor of two is normal, because
+/// random inserts leave pages half empty and the file grows in large steps. The ratio is higher, so that a freshly defragmented
+/// file is not soon due again.
 const DEFRAG_MIN_RATIO: u64 = 3;
 
 /// Disk space that must stay free beside the copy for a periodic defragmentation to begin.
@@ -111,14 +111,15 @@ pub enum DefragError {
 #[derive(Default)]
 pub(super) struct LastCheck {
     snapshot: Option<LogId>,
-    /// How far history was purged, the key count of an unfinished restore and the file's size when the rows were last measured.
+    /// The conditions under which the rows were last measured: how far the history was purged, the key count of an unfinished
+    /// restore, and the file's size. The rows are measured again only if one of these changes.
     measured_at: Option<(Option<ChangeId>, Option<u64>, u64)>,
     rows_bytes: u64,
 }
 
 impl Store {
-    /// Defragments the state, if that frees at least `gain_min_bytes`. Fails if the copy would use the disk's
-    /// last reserve. It first reads all of the state to estimate the copy's size.
+    /// Defragments the state, if that frees at least `gain_min_bytes`. It first reads all of the state to estimate the copy's
+    /// size. Fails if the copy would use the disk's last reserve, which is kept for votes, checkpoints and a restart.
     pub(crate) fn defragment_within(
         &self,
         space: &Space,
@@ -161,8 +162,10 @@ impl Store {
         }
     }
 
-    /// The total bytes of the rows if the file is due for defragmentation, and otherwise `None`. It reads all rows, unless the file is
-    /// small, a new snapshot's length shows that the file is full enough, or the last measurement still holds.
+    /// Returns the total bytes of the rows if the file is due for defragmentation, and otherwise `None`.
+    ///
+    /// Measuring reads all rows, so it is skipped in three cases: the file is small, the length of a new snapshot shows that the
+    /// file is full enough, or the last measurement is still valid.
     fn rows_bytes_if_due(&self) -> io::Result<Option<u64>> {
         let mut last = self.defrag_check.lock().unwrap_or_else(PoisonError::into_inner);
         let file_bytes = self.file_bytes()?;
@@ -278,7 +281,7 @@ struct Copy<'s> {
     store: &'s Store,
     path: PathBuf,
     handle: Arc<Handle>,
-    /// The offset in the backlog up to which the copy has the changes.
+    /// How far the copy has caught up: it contains all changes before this offset in the temporary file of checkpointed changes.
     caught_up: u64,
 }
 
@@ -291,7 +294,7 @@ impl Copy<'_> {
             let mut more = true;
             while more {
                 if self.backlog(&self.store.checkpointer())?.end > 0 {
-                    // Writes have taken some of the space that the copy began with.
+                    // Writes since the start of the copy have used disk space, so check the free space again.
                     ensure_fits(&self.store.space(), 0)?;
                 }
                 let step_bytes = throttle.left_bytes();
@@ -316,8 +319,9 @@ impl Copy<'_> {
         backlog_file.ok_or(DefragError::Superseded)?.backlog().map_err(DefragError::Backlog)
     }
 
-    /// Adds the changes that were checkpointed since the copy began, until few are left. Each round shortens that backlog by at least half
-    /// of `round_bytes`, and blocks checkpoints if it has to.
+    /// Adds the changes that were checkpointed since the copy began (the backlog), until few are left. It works in rounds of
+    /// `round_bytes`. Each round must shorten the backlog by at least half that much, and blocks checkpoints if they add changes
+    /// too fast for that.
     fn catch_up(&mut self) -> Result<(), DefragError> {
         let store = self.store;
         let round_bytes = store.options.unsaved_wanted_bytes() as u64;

@@ -37,9 +37,9 @@ impl Handle {
         write: impl FnOnce(&WriteTransaction) -> Result<T, E>,
     ) -> Result<T, E> {
         let mut transaction = self.database.begin_write().map_err(StateError::database)?;
-        // Quick repair commits in two phases. With one phase, a flipped bit could bring back an older commit,
-        // whose following log entries are already purged. It also stores the allocator's state, so that the
-        // file opens quickly after a crash.
+        // redb's quick repair mode commits in two phases. With one phase, a flipped bit could make redb fall back to an older
+        // commit, and the log entries after that commit may already be purged. The mode also stores the allocator's state, so
+        // that the file opens quickly after a crash.
         transaction.set_quick_repair(true);
         let written = write(&transaction)?;
         transaction.commit().map_err(StateError::database)?;
@@ -90,7 +90,7 @@ pub(super) fn create_database(
     options: StorageOptions,
     alarm: &CorruptionAlarm,
 ) -> Result<Arc<Handle>, StorageError> {
-    // Errors name the state's file, because this file is renamed to it before clients read from it.
+    // Errors use the name of the state's file instead of `path`, because this file gets that name before clients read from it.
     let final_path = path.with_file_name(STATE_FILE);
     let (database, file) = db::create_checked(disk, path, &final_path, options.cache(), alarm)?;
     let handle = Handle { database, file };

@@ -36,8 +36,10 @@ impl Preparation {
         Self { store, bytes: incoming.reader() }
     }
 
-    /// Adds up to about `STEP_MAX_BYTES` more of the snapshot's first `arrived_bytes` to the database. That may be more than has arrived
-    /// since the last call, so the build catches up after a resumed transfer.
+    /// Does one step of the build: adds up to about `STEP_MAX_BYTES` more of the snapshot to the database. It reads only within
+    /// the first `arrived_bytes` of the snapshot.
+    ///
+    /// A step may add more than has arrived since the last call, so the build catches up after a resumed transfer.
     ///
     /// # Errors
     /// If the snapshot is corrupt, or the disk fails or is full.
@@ -53,7 +55,8 @@ impl Preparation {
         self.build(move |new| new.finish(&meta, len).map(drop))
     }
 
-    /// Removes the database, unless it was installed. Without this call, the next snapshot or start removes it.
+    /// Removes the new database, unless it was installed. If this is not called, the database is removed when the next snapshot
+    /// arrives or the node starts again.
     pub async fn end(self) {
         let Self { store, bytes } = self;
         let remove = move || {
@@ -118,7 +121,7 @@ impl Store {
     }
 
     fn remove_new_database(&self) {
-        // The next snapshot or start removes the file if this fails.
+        // If the removal fails, the file is removed when the next snapshot arrives or the node starts again.
         remove_leftover(&*self.disk, &self.new_path()).ok();
     }
 

@@ -1,6 +1,6 @@
-//! A database that is built from a snapshot, in steps, and as far as the snapshot has arrived.
+//! A database that is built from a snapshot step by step, while the snapshot is still arriving.
 //!
-//! Every byte is verified on its way in. The file must never get the state's name before it is finished.
+//! Every byte is verified before it is added. The file must not be renamed to the state's file until it is finished.
 
 use std::io;
 use std::path::Path;
@@ -29,7 +29,7 @@ pub(super) struct NewDatabase {
 }
 
 impl NewDatabase {
-    /// Replaces the file at `path`. The snapshot's header must have arrived.
+    /// Creates an empty database for a snapshot, replacing any file at `path`. The snapshot's header must have arrived.
     pub(super) fn begin(
         disk: &Arc<dyn Disk>,
         path: &Path,
@@ -50,7 +50,8 @@ impl NewDatabase {
         self.snapshot.input().has_file_of(bytes)
     }
 
-    /// Commits the rows of the next chunks, up to about `STEP_MAX_BYTES`, that lie within the snapshot's first `arrived_bytes`.
+    /// Adds the rows of the snapshot's next chunks, up to about `STEP_MAX_BYTES`, and commits them. It reads only chunks that
+    /// lie within the snapshot's first `arrived_bytes`.
     pub(super) fn step(&mut self, arrived_bytes: u64) -> io::Result<()> {
         let snapshot = &mut self.snapshot;
         let step_end = snapshot.input().offset() + STEP_MAX_BYTES as u64;

@@ -49,13 +49,13 @@ struct Queue {
 /// Whether a read joins the front or the back of the queue for a thread.
 #[derive(Clone, Copy)]
 pub(crate) enum ReadPriority {
-    /// The front, for short and urgent reads, such as the one on which the renewal of a lease depends.
+    /// The front of the queue. It is for short, urgent reads, such as the read that a lease renewal needs.
     First,
     Last,
 }
 
 struct Read {
-    /// The task holds the strong reference for as long as it waits.
+    /// Shows whether the read is still wanted: the task that asked for it holds the strong reference for as long as it waits.
     task: Weak<()>,
     answer: Box<dyn FnOnce(&OpenStore) + Send>,
 }
@@ -67,8 +67,8 @@ impl Read {
 }
 
 impl OpenStore {
-    /// Does the first step of a query, and also returns a view if keys are missing. The caller must set a
-    /// timeout, because the disk may hang.
+    /// Runs the first step of a query. If some keys of the response remain to be read, it also returns a view of the tables,
+    /// from which later steps read them. The caller must set a timeout, because the disk may hang.
     pub(crate) async fn find(
         self: &Arc<Self>,
         query: impl Borrow<Query> + Send + 'static,
@@ -94,7 +94,8 @@ impl OpenStore {
         .await
     }
 
-    /// Runs the next step of a listing on a thread that may block. It is refused if the view was closed to free its memory.
+    /// Runs the next step of a listing, which reads a range of keys in several steps, on a thread that may block. Returns
+    /// `KvError::RepliesFull` if `view` was closed to free its memory.
     pub(crate) async fn step<T: Send + 'static>(
         self: &Arc<Self>,
         view: View,
@@ -114,7 +115,8 @@ impl OpenStore {
         .await
     }
 
-    /// [`Store::read_tables`] for a task. `read` can ask whether the task still waits.
+    /// The async form of [`Store::read_tables`]: runs `read` on one of the reading threads. The second argument of `read`
+    /// returns whether the caller still waits for the result.
     pub(crate) async fn read_on_pool<T: Send + 'static>(
         self: &Arc<Self>,
         priority: ReadPriority,

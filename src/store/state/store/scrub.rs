@@ -19,7 +19,7 @@ use crate::mvcc::table::Table;
 use crate::mvcc::tables::{DiskTables, RowBounds, Tables};
 use crate::types::LogId;
 
-/// Bytes that one step reads. The limit is small in tests, so that steps end within a page.
+/// The most bytes that one step of the scrub reads. The limit is small in tests, so that steps end in the middle of a page.
 const STEP_MAX_BYTES: u64 = if cfg!(test) { 1024 } else { SCRUB_STEP_MAX_BYTES as u64 };
 
 /// How far a scrub has come in a table.
@@ -29,7 +29,7 @@ pub(crate) struct TableScrub {
     state: Seen,
 }
 
-/// Which checkpoints the steps of one table's scrub have read.
+/// Whether all steps of one table's scrub have read the same checkpoint.
 #[derive(Clone, Copy, Debug)]
 enum Seen {
     Nothing,
@@ -84,7 +84,7 @@ impl Store {
             let checked = self.handle().tables().and_then(|tables| check_rows(&tables, scrub));
             checked.or_else(|error| match error.damage_in(path) {
                 Some(damage) => Err(damage),
-                // The database is being closed under the scrub.
+                // The error is not corruption: the database is being closed while the scrub runs.
                 None => Ok(ScrubbedRows::default()),
             })
         });
@@ -114,17 +114,18 @@ fn check_rows(disk: &Arc<DiskTables>, mut scrub: TableScrub) -> Result<ScrubbedR
             return Ok(done);
         }
     }
-    // The row count can be checked only if all steps have read the same checkpoint. Each snapshot checks the
-    // count too.
+    // The table's row count can be checked only if all steps have read the same checkpoint. Writing a snapshot checks the count too.
     if let Seen::One(_) = scrub.state {
         scrub.order.ensure_all(tables)?;
     }
     Ok(done)
 }
 
-/// Checks that a backward scan finds as many rows as the step's forward scan. A step that ends in a misplaced
-/// page has seen only ascending keys. The next step would seek to the last of them, and silently skip the
-/// rows in between.
+/// Checks that a backward scan of `rows` finds as many rows as the forward scan did (`forth`).
+///
+/// This detects a page that is at the wrong place in the tree. If a step of the scrub ends inside such a page, its forward scan
+/// has seen only ascending keys, and noticed nothing. The next step would continue after the last of those keys, and silently
+/// skip the rows in between.
 fn check_backward_scan(
     disk: &DiskTables,
     table: Table,

@@ -15,13 +15,15 @@ use crate::types::{SnapshotMeta, StoredMembership};
 /// The fewest voters with which a cluster survives the loss of a member's data.
 const REDUNDANT_VOTERS_MIN_COUNT: usize = 3;
 
-/// Whether a member keeps a snapshot, and the log after it, from which `repair` can rebuild its state.
+/// Whether a member keeps a snapshot file and the log after it, so that `repair` can rebuild its state from them. It does so
+/// only if the cluster has too few voters to survive the loss of a member's data.
 pub fn keeps_snapshot_for_repair(membership: &StoredMembership) -> bool {
     membership.voter_ids().count() < REDUNDANT_VOTERS_MIN_COUNT
 }
 
 impl Store {
-    /// Writes a checkpoint, and makes it Raft's current snapshot in place of a file, unless the current snapshot is at least as new.
+    /// Writes a checkpoint, and presents it to Raft as the current snapshot, so that no snapshot file has to be written. If the
+    /// current snapshot is at least as new as the checkpoint, it stays current.
     pub(crate) fn checkpoint_as_snapshot(&self) -> io::Result<(SnapshotMeta, SnapshotData)> {
         // Without this lock, an older snapshot that is still being written could become current, although the log after it is purged.
         let _one = self.snapshotting();
@@ -42,7 +44,7 @@ impl Store {
         })
     }
 
-    /// Writes a snapshot unless there is one, if `has_room` allows it.
+    /// Writes a snapshot file, unless there is a current one. Calls `has_room` first, and returns its error if the disk lacks space.
     pub(crate) fn ensure_snapshot(&self, has_room: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let _one = self.snapshotting();
         match self.snapshots.current() {

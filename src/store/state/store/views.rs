@@ -1,12 +1,12 @@
-//! Keeps the history readable for replies and watch events that are being sent.
+//! Views, which keep past revisions readable while a reply or watch events are being sent.
 //!
-//! Tables that a reader holds keep their layers in memory and their pages from being reused. A slow client must not cause
-//! that, so each checkpoint moves all views to the newest tables, where older revisions are read from the history. Only
-//! a view whose revision was compacted meanwhile keeps its old tables.
+//! A reader that holds old tables keeps their in-memory layers of changes alive, and keeps their pages on disk from being
+//! reused. A slow client must not cause that. So each checkpoint switches all views to the newest tables, whose history also has
+//! the older revisions. A view keeps its old tables only if its revision was compacted meanwhile.
 //!
 //! # Invariants
-//! The layers that only views keep alive share the memory for changes with the layers of the newest tables. If that memory is short, the
-//! oldest views are closed, so applying an entry never waits for a reader.
+//! One memory limit covers both the layers of the newest tables and the layers that only views keep alive. If that memory is
+//! short, the oldest views are closed, so applying an entry never waits for a reader.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -20,7 +20,7 @@ use crate::mutex::lock_anyway;
 use crate::mvcc::tables::Tables;
 use crate::runtime;
 
-/// Tables that hold the history from some revision on. A clone is the same view.
+/// A reader's handle to tables in which all revisions from a given one on can be read. Clones refer to the same view.
 #[derive(Clone)]
 pub struct View(Arc<Held>);
 
@@ -37,12 +37,12 @@ struct Held {
 pub(super) struct Views {
     /// The oldest view comes first.
     open: Mutex<Vec<Weak<Held>>>,
-    /// The memory that only views kept alive at the last call of [`Self::move_to`].
+    /// The bytes of memory that were kept alive by views alone, as of the last call of [`Self::move_to`].
     retained_bytes: AtomicUsize,
 }
 
 impl View {
-    /// Returns `None` if the view was closed, which happens only after its revision was compacted.
+    /// Returns the view's tables, or `None` if the view was closed. A view is closed only after its revision was compacted.
     pub(crate) fn tables(&self) -> Option<Tables> {
         lock_anyway(&self.0.tables).clone()
     }
@@ -76,7 +76,7 @@ impl Drop for Held {
 }
 
 impl Views {
-    /// A view of tables in which the revision `oldest` is not compacted.
+    /// Opens a view that keeps the revisions from `oldest` on readable. `oldest` must not be compacted in `tables`.
     pub(super) fn open(&self, tables: Tables, oldest: Revision, expires_at: Option<Instant>) -> View {
         let held = Arc::new(Held { tables: Mutex::new(Some(tables)), oldest, expires_at });
         let mut all = lock_anyway(&self.open);
@@ -88,7 +88,8 @@ impl Views {
         View(held)
     }
 
-    /// The views that are open. The tables for [`Self::move_to`] must be taken after this, so that they are newer than all of these.
+    /// Returns the open views. Call this before taking the newest tables for [`Self::move_to`], so that no returned view has
+    /// newer tables than those.
     pub(super) fn all(&self) -> Vec<View> {
         lock_anyway(&self.open).iter().filter_map(Weak::upgrade).map(View).collect()
     }
@@ -97,8 +98,10 @@ impl Views {
         self.retained_bytes.load(Ordering::Relaxed)
     }
 
-    /// Switches each view to `newest`, unless the view needs a revision before `compacted`. The newest of those views keep their tables,
-    /// as long as the layers that `newest` lacks fit into `max_bytes`. The others are closed.
+    /// Switches each view to the tables `newest`, unless the view needs a revision before `compacted`.
+    ///
+    /// A view that needs such a revision keeps its old tables, or is closed if memory is short. The layers that are kept only
+    /// for such views may take `max_bytes` in total, and newer views have priority.
     pub(super) fn move_to(&self, views: &[View], newest: &Tables, compacted: Revision, max_bytes: usize) {
         let mut counted: HashSet<usize> = newest.allocations().map(|(address, _)| address).collect();
         let mut retained_bytes = 0;

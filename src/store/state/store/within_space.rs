@@ -1,8 +1,8 @@
-//! Ends a backup or a snapshot before its temporary file takes the disk space that the log needs.
+//! Aborts a backup or a snapshot before its temporary file takes the disk space that the log needs.
 //!
-//! A snapshot for etcd holds uncompressed values, so it can be larger than the state. Using the disk's
-//! reserve makes clients' writes fail. So a copy is measured before it uses the reserve, and continues only
-//! if its measured length fits.
+//! A snapshot for etcd holds uncompressed values, so it can be larger than the state. Clients' writes fail while a file uses the
+//! disk's reserve of free space. So before a temporary file first uses the reserve, its final length is computed, and it
+//! continues only if that length fits.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -15,7 +15,8 @@ use crate::state::disk_space::{NoSpace, Space};
 /// Bytes that are written between two checks of the free space. It is a small part of the smallest reserve.
 const CHECK_INTERVAL_BYTES: usize = 256 * 1024;
 
-/// Time to measure a backup that has begun. Nothing is sent meanwhile, and a client gives up after 30 s without data.
+/// The timeout for computing the final length of a backup that is already being sent. Nothing is sent during that computation,
+/// and a client gives up after 30 s without data.
 pub(super) const MEASURE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A writer for a backup or a snapshot that fails before it takes the disk space that the log needs.
@@ -29,7 +30,8 @@ pub(crate) struct WithinSpace<W, M> {
     full: fn(NoSpace) -> io::Error,
 }
 
-/// Wraps a snapshot's file. The snapshot is not measured, because its size was checked before it began.
+/// Wraps a snapshot's file, so that writes fail before they take the disk space that the log needs. The snapshot's final length
+/// is not computed, because its size was checked before it began.
 pub(super) fn snapshot_within(file: impl Write, space: Arc<Space>) -> impl Write {
     let full = |no_room: NoSpace| {
         let [free, kept] = [no_room.free_bytes, no_room.kept_bytes].map(ByteSize);

@@ -17,10 +17,11 @@ use crate::mvcc::value::open_change;
 /// The most rows that one read of the history visits, whether a watch wants them or not. That takes a few milliseconds.
 const BATCH_MAX_ROWS: usize = 10_000;
 
-/// The most memory for the changes from one read of complete revisions, not counting the last change.
+/// The most memory for the changes that one read of complete revisions returns. The last change of the read may exceed it.
 pub(super) const BATCH_MAX_BYTES: usize = 1024 * 1024;
 
-/// The most changes of one revision that one read returns. Each live watch gets its own list of them, so the list must stay short.
+/// The most changes of one revision that one read returns. Each registered watch gets its own list of these changes, so the list
+/// must stay short.
 const REVISION_MAX_COUNT: usize = 512;
 
 /// The changes from `first` to `last`, both included.
@@ -37,7 +38,7 @@ impl Span {
     }
 }
 
-/// A change before its values are read.
+/// A change whose values are not read yet, so that a reader can first decide whether it wants them.
 #[derive(Clone, Copy)]
 pub(super) struct Candidate<'k> {
     pub(super) at: ChangeId,
@@ -85,7 +86,7 @@ impl Changed {
         size_of::<Event>() + self.lengths().into_iter().sum::<usize>()
     }
 
-    /// The part of [`Self::bytes`] that exists once, however many watches have read the change.
+    /// The part of [`Self::bytes`] that is in long keys and values. All watches that have read the change share one copy of those.
     pub(super) fn shared_bytes(&self) -> usize {
         self.lengths().into_iter().filter(|length| *length >= SHARED_MIN_BYTES).sum()
     }
@@ -99,7 +100,8 @@ fn key_value(key: &Bytes, live: KeyMeta, value: Bytes) -> KeyValue {
     KeyValue { key: key.clone(), ..read::key_value(&[], live, value) }
 }
 
-/// The result of one read of the history: the first of the requested changes. It may end in the middle of a revision.
+/// The result of one read of the history: the requested changes from the first on, as many as the read's limits allow. It may
+/// end in the middle of a revision.
 pub(super) struct Batch {
     pub(super) changes: Vec<Changed>,
     /// The part of the span that was not read.
@@ -122,7 +124,7 @@ impl Next {
     }
 }
 
-/// The history in one view of the state.
+/// Reads past changes from one view of the state.
 pub(super) struct History<'a> {
     pub(super) tables: &'a Tables,
     pub(super) shared: &'a SharedBytes,
@@ -153,8 +155,8 @@ impl History<'_> {
         })
     }
 
-    /// Reads at least one row of a span, and stops once the changes take `max_bytes`. Returns `None` if some of the span
-    /// is compacted.
+    /// Reads the first changes of `span`: at least one row, and more until the changes take `max_bytes`. Returns `None` if some
+    /// of the span is compacted.
     pub(super) fn batch(
         &self,
         span: Span,
@@ -197,7 +199,8 @@ impl History<'_> {
                 _ => None,
             };
             let change = Changed { at, key, live: changed.live, value, previous };
-            // A long key or value is left to the next read, because watches can share a reservation only if it covers little else.
+            // End this read before a change with a long key or value, so that the next read begins with that change. Watches can
+            // share one memory reservation for a long key or value only if their read contains little else.
             if change.shared_bytes() > max_bytes
                 && changes.last().is_some_and(|last| last.at.revision < at.revision)
             {
@@ -209,7 +212,7 @@ impl History<'_> {
         Ok(Some(Batch { changes, rest: None }))
     }
 
-    /// The state that an earlier put gave a key.
+    /// Reads the value and the metadata that the put at `at` gave to `key`.
     fn put_at(&self, at: ChangeId, key: &Bytes) -> Result<KeyValue, StateError> {
         let row = at.to_key();
         let stored = self.tables.get(Table::Changes, &row)?.ok_or_else(|| read::broken(key, at))?;

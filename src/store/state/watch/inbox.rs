@@ -1,8 +1,8 @@
-//! The deliveries that wait for the client of one stream.
+//! The inbox of a watch stream: a queue of deliveries, such as a watch's events at one revision, that wait to be sent to the client.
 //!
 //! # Invariants
-//! - All inboxes together stay within the limit of [`Inboxes`], apart from a few kilobytes each. A delivery still counts while it is being
-//!   sent, until its stream asks for the next one.
+//! - All inboxes together stay within the limit of [`Inboxes`], apart from a few kilobytes each. A delivery still counts while
+//!   it is being sent, until its stream asks for the next one.
 //! - An inbox holds at most `INBOX_MAX_BYTES` of events and one delivery more. Keys and values are shared with other inboxes.
 
 use std::collections::{BTreeSet, VecDeque};
@@ -15,8 +15,10 @@ use tokio::sync::Notify;
 use super::large::LargeRevision;
 use super::{UNCOUNTED_EVENTS_MAX_BYTES, bytes_of};
 
-/// The most deliveries that may wait on one stream, plus one for each of its watches. A watch whose delivery does not fit reads the history
-/// once its client takes events again, so this limit loses nothing.
+/// The most deliveries that may wait on one stream. The stream gets one more slot for each of its watches.
+///
+/// No events are lost at this limit: a watch whose delivery does not fit reads its events from the history, once its client
+/// reads again.
 const INBOX_MAX_COUNT: usize = 512;
 
 /// The most memory for the events that wait on one stream.
@@ -45,7 +47,8 @@ impl Delivery {
     }
 }
 
-/// The memory of all inboxes of a node. Each inbox holds one `Arc` of it, so the reference count approximates their number.
+/// Counts and limits the memory of all inboxes of a node. Each inbox holds one `Arc` of this value, so the reference count
+/// approximates the number of inboxes.
 pub(super) struct Inboxes {
     bytes: AtomicUsize,
     pub(super) max_bytes: usize,
@@ -56,8 +59,10 @@ impl Inboxes {
         Self { bytes: AtomicUsize::new(0), max_bytes }
     }
 
-    /// Whether an inbox may grow by `added_bytes`. Once half of the memory is in use, each inbox is limited to an equal share of the other
-    /// half, or a few kilobytes, so that paused clients leave memory to others.
+    /// Whether an inbox that holds `inbox_bytes` may grow by `added_bytes`.
+    ///
+    /// Any inbox may grow until half of the memory for all inboxes is in use. Beyond that, an inbox is limited to an equal share
+    /// of the other half, so that paused clients leave memory to others. A few kilobytes are always allowed.
     fn have_capacity(self: &Arc<Self>, inbox_bytes: usize, added_bytes: usize) -> bool {
         let bytes = self.bytes.load(Ordering::Relaxed) + added_bytes;
         let half = self.max_bytes / 2;
@@ -81,7 +86,8 @@ pub(super) struct Queue {
     bytes: usize,
     /// The part of `bytes` that belongs to the delivery which was taken last.
     taken_bytes: usize,
-    /// The number of watches on the stream. One revision can concern all of them.
+    /// The number of watches on the stream. The queue has an extra slot for each, because one revision can cause a delivery for
+    /// every watch.
     pub(super) watch_count: usize,
 }
 

@@ -1,7 +1,7 @@
-//! Finds the watches of a key among thousands.
+//! An index that finds, among thousands of watches, those that cover a changed key.
 //!
-//! Nearly all watches cover one key or a prefix. They are looked up by the changed key, and by that key cut to the length of each
-//! watched prefix. Other ranges are checked one by one.
+//! Nearly all watches cover one key or a prefix. A watch of one key is found by looking up the changed key. A watch of a prefix
+//! is found by looking up the changed key cut to each length that a watched prefix has. Other ranges are checked one by one.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -44,7 +44,7 @@ impl<N: Copy + Ord> Index<N> {
         }
     }
 
-    /// The numbers of the ranges that contain a key.
+    /// Returns the numbers of the watches whose ranges contain `key`.
     pub(super) fn of(&self, key: &[u8]) -> impl Iterator<Item = N> {
         let prefixes = self.prefixes.range(..=key.len());
         let prefixes = prefixes.filter_map(|(length, same_length)| same_length.get(&key[..*length]));

@@ -23,8 +23,8 @@ use crate::state::store::View;
 /// The most memory for one chunk, not counting its last event. An HTTP stream buffers more than that anyway.
 pub(super) const CHUNK_MAX_BYTES: usize = 128 * 1024;
 
-/// Time for which a revision stays readable despite a compaction: enough to send a gigabyte over a slow network. It also limits how long a
-/// stalled client keeps the database from reusing pages.
+/// How long a large revision stays readable for a watch even if it is compacted. That is enough to send a gigabyte over a slow
+/// network. It also limits how long a stalled client keeps the database from reusing pages.
 const RETAINED_MAX_MS: u64 = 120_000;
 
 /// Keeps a revision and the previous values of its keys readable for the watches that are sending it.
@@ -32,7 +32,8 @@ pub(super) fn retain(state: &WatchedState, revision: Revision) -> View {
     state.view(Revision(revision.0 - 1), Duration::from_millis(RETAINED_MAX_MS))
 }
 
-/// The events of one watch at one revision, of which there is at least one. [`super::WatchStream::chunks`] reads them.
+/// Refers to the events of one watch in one large revision, without holding them in memory. There is at least one event.
+/// [`super::WatchStream::chunks`] reads them.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LargeRevision {
     pub(super) watched: Arc<Watched>,
@@ -61,10 +62,10 @@ pub enum ChunkError {
     State(#[from] StateError),
 }
 
-/// Reads the events of a large revision. A clone continues from the same position.
+/// Reads the events of a large revision in chunks. A clone continues from the same position.
 ///
-/// If the history is compacted at exactly this revision, events that are read after its view was closed lack their previous values. So two
-/// readers can return the same event with and without that value.
+/// Two readers can return the same event with and without its previous value. That happens if the history is compacted at
+/// exactly this revision: the previous values can then be read only until the view that retains them is closed.
 #[derive(Clone)]
 pub struct Chunks {
     state: Arc<WatchedState>,
@@ -116,7 +117,8 @@ impl Chunks {
     }
 }
 
-/// For each watch, the first and the last change of a large revision that concern it. Equal watches are looked up as one.
+/// For each watch, the first and the last change of a large revision that concern it. Watches with the same range and options
+/// share one entry.
 pub(super) struct Spans {
     whole: Span,
     numbers: HashMap<Arc<Watched>, usize>,

@@ -1,10 +1,11 @@
-//! Reserves the memory for events from the history, so that slow watchers do not delay fast ones.
+//! Reserves the memory for events that are read from the history, so that slow watchers do not delay fast ones.
 //!
 //! Watches that send the same long value share one reservation. Slow clients together get only a part of the memory.
 //!
 //! # Invariants
-//! A watch that shares a reservation holds at most `UNCOUNTED_EVENTS_MAX_BYTES` of unshared events. An encoder that copies more than that
-//! of a long value must charge the copy to a memory budget.
+//! Besides the shared keys and values, a watch that shares a reservation holds at most `UNCOUNTED_EVENTS_MAX_BYTES` of events.
+//! If the code that encodes events for a client copies more than that of a long value, it must charge the copy to a memory
+//! budget.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -27,19 +28,19 @@ const MEMORY_WAIT_MS: u64 = 30_000;
 const FAST_DELAY_MS: u64 = 250;
 const FAST_BYTES_PER_MS: u64 = 2_000;
 
-/// Waits for the memory. Returns `None` if the wait times out.
+/// A future that waits for memory, and resolves to the reserved share. It resolves to `None` if the wait times out.
 type Grant = BoxFuture<'static, Option<ReplyShare>>;
 
 /// Holds a position in the queue for memory, and then the memory itself, until its last clone is dropped.
 pub(super) type Reservation = Shared<Grant>;
 
-/// The client of a stream: its flow in the fair queue for memory, and whether it reads slowly.
+/// The client of a watch stream: its identity in the fair queue for memory, and whether it reads slowly.
 #[derive(Clone, Copy)]
 pub(super) struct Recipient {
     flow: Flow,
-    /// Whether it was slow to read the last events that were large enough to need a reservation.
+    /// Whether the client was slow to read its latest events. Events that are too small to need a reservation do not count.
     is_slow: bool,
-    /// When a fast client would have read the events that are being sent.
+    /// The time by which a fast client would have read the events that are being sent. A client that takes longer counts as slow.
     due_at: Option<Instant>,
 }
 
@@ -62,10 +63,11 @@ impl Recipient {
 /// The memory for events that were read from the history and are not sent yet.
 pub(crate) struct Reservations {
     pub(super) memory: FairQueue,
-    /// The part of `memory` that slow clients may hold. They wait here first.
+    /// Limits the part of `memory` that slow clients may hold. A slow client waits in this queue first, and then in `memory`.
     slow_part: FairQueue,
-    /// The reservations that more watches may join. The key is the change, the size of its long keys and values, and whether the clients
-    /// are slow. The size varies for one change, because some watches also hold the previous value.
+    /// The reservations that further watches may share. The map's key consists of the change's ID, the size of its long keys and
+    /// values, and whether the clients are slow. The size can differ for the same change, because some watches also hold the
+    /// previous value.
     joinable: Mutex<BTreeMap<(ChangeId, usize, bool), WeakShared<Grant>>>,
 }
 
@@ -79,7 +81,8 @@ impl Reservations {
         self.memory.has_waiter_of(|_| true) || self.slow_part.has_waiter_of(|_| true)
     }
 
-    /// Begins or joins the reservation for these changes. Returns `None` if they are too small to need one.
+    /// Requests memory for these changes, or shares another watch's reservation for the same long key or value. Returns `None`
+    /// if the changes are too small to need a reservation.
     pub(super) fn reserve(&self, recipient: Recipient, changes: &[Changed]) -> Option<Reservation> {
         let bytes: usize = changes.iter().map(Changed::bytes).sum();
         let last = changes.last().filter(|_| bytes > UNCOUNTED_EVENTS_MAX_BYTES)?;

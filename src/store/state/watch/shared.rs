@@ -52,10 +52,11 @@ impl SharedBytes {
     }
 
     fn share(&self, name: Name, part: Cow<'_, [u8]>) -> Bytes {
-        // The lock is held throughout, because two readers must not make a copy each: only one copy is charged.
+        // The lock is held while the copy is made, so that two readers cannot each make one. Only one copy is charged to the
+        // memory budget.
         let mut copies = self.0.lock().expect("no code panics while it holds this lock");
         let known = copies.get(&name).and_then(Weak::upgrade);
-        // The bytes are compared because a restore can put another row under the same change.
+        // Compare the bytes before sharing the known copy: after a restore, the same change ID can refer to a different row.
         let copy = known.filter(|known| known[..] == part[..]).unwrap_or_else(|| {
             let copy = Arc::new(part.into_owned());
             copies.retain(|_, copy| copy.strong_count() > 0);

@@ -1,8 +1,9 @@
-//! The watches of one stream: what they report next, and how far they have come.
+//! Tracks the watches of one client stream, and produces their notifications: events, compactions and progress.
 //!
 //! # Invariants
-//! Progress is reported only when no earlier event waits. It is never below a watch's position, which is the revision before its start or
-//! the last one that it has read. Otherwise a client that resumes after the reported revision would get events twice.
+//! Progress is reported only when no earlier event is waiting to be reported. The reported revision is never below a watch's
+//! position, which is the last revision that the watch has read, or at first the revision before its start. Otherwise a client
+//! that resumes after the reported revision would get events twice.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::pin::pin;
@@ -31,7 +32,8 @@ pub struct WatchStream {
     open: BTreeMap<i64, OpenWatch>,
     /// The watches that wait to read the history.
     behind: VecDeque<i64>,
-    /// The read in progress, with the id of its watch. Nothing else is reported before its result.
+    /// The read of the history that is in progress, with the id of its watch. The stream reports nothing else until that read
+    /// has finished.
     reading: Option<(i64, Task<Read>)>,
     /// The revision that all watches must reach before the client's progress request is answered.
     progress_of: Option<Revision>,
@@ -50,7 +52,8 @@ struct OpenWatch {
 }
 
 impl OpenWatch {
-    /// Whether a client that resumes after this revision gets nothing twice, and nothing from before its start.
+    /// Whether `progress` may be reported for this watch. A client that resumes after that revision must get no event twice, and
+    /// no event from before the watch's start.
     fn may_report(&self, progress: Revision) -> bool {
         #[cfg(madsim)]
         if planted::has(Bug::ProgressBelowStart) {
@@ -83,7 +86,8 @@ impl WatchStream {
         }
     }
 
-    /// Begins a watch at a revision, or with the next change. Returns the newest revision.
+    /// Adds a watch that begins at the revision `from`, or with the next change if `from` is `None`. Returns the state's newest
+    /// revision.
     pub fn add(&mut self, id: i64, watched: Watched, from: Option<Revision>) -> Revision {
         let newest = self.state.summary().revision();
         #[cfg(madsim)]
@@ -117,15 +121,18 @@ impl WatchStream {
         queue.watch_count = self.open.len();
     }
 
-    /// Makes [`Self::next`] report progress once all watches have reported what was applied before this call. If a watch begins at a
-    /// revision that this node has not reached, the answer waits for that.
+    /// Requests a progress notification. [`Self::next`] returns it once all watches have reported the changes that were applied
+    /// before this call. If a watch begins at a revision that this node has not reached yet, the notification is delayed until
+    /// the node catches up.
     pub fn ask_progress(&mut self) {
         self.progress_of = self.progress_of.max(Some(self.state.summary().revision()));
     }
 
-    /// The progress of each of these watches that has reported all its events and has reached its start.
+    /// Returns the revision to report as progress for each watch in `ids`. A watch is left out if it still has events to report,
+    /// or if it begins at a revision that this node has not reached.
     pub fn progress_of_each(&self, ids: impl Iterator<Item = i64>) -> Vec<(i64, Revision)> {
-        // `seen` is read before the inbox, so all deliveries up to `seen` have reached the inbox.
+        // Read `seen`, the newest delivered revision, before looking at the inbox. Then all deliveries up to `seen` have already
+        // reached the inbox.
         let seen = self.state.registry().seen;
         let mut busy = self.inbox.queue().ids();
         busy.extend(self.reading.as_ref().map(|(id, _)| *id));
@@ -217,7 +224,8 @@ impl WatchStream {
                 (Some(Notification::Large { id, large }), revision)
             }
             Read::Compacted => {
-                // `oldest` must lie after the revision that just failed: after an import, even the compacted revision cannot be watched.
+                // A new watch can begin at `oldest`, so it must be later than the revision that could not be read. The compacted
+                // revision is not always late enough: after an import, even that revision cannot be watched.
                 let oldest = self.state.summary().compacted().max(self.open[&id].from.next());
                 self.remove(id);
                 return Some(Notification::Compacted { id, oldest });
@@ -234,7 +242,7 @@ impl WatchStream {
         let watch = self.open.get_mut(&id).expect("the watch has not ended");
         let watcher = Watcher { id, watched: watch.watched.clone(), from, inbox: self.inbox.clone() };
         let mut registry = self.state.registry();
-        // The newest revision is read under the lock, so every later write is delivered to this watch.
+        // The newest revision is read while the registry is locked, so every later write is delivered to this watch.
         (watch.number, watch.from) = (registry.add(watcher, self.state.summary().revision()), from);
         drop(registry);
         if watch.number.is_none() {
@@ -242,13 +250,15 @@ impl WatchStream {
         }
     }
 
-    /// The revision that all watches have reached, if it answers the progress request. No watch may be reading the history.
+    /// Returns the revision with which to answer the client's progress request, or `None` if there is no request or the watches
+    /// are not that far yet. Call it only while no watch is reading the history.
     fn progress(&self) -> Option<Revision> {
         let asked = self.progress_of?;
         if self.open.is_empty() {
             return Some(self.state.summary().revision());
         }
-        // `seen` is read before the inbox, so all deliveries up to `seen` have reached the inbox.
+        // Read `seen`, the newest delivered revision, before looking at the inbox. Then all deliveries up to `seen` have already
+        // reached the inbox.
         let seen = self.state.registry().seen;
         let has_all = seen >= asked && self.inbox.queue().is_empty();
         (has_all && self.open.values().all(|watch| watch.may_report(seen))).then_some(seen)
@@ -271,7 +281,7 @@ async fn read_from(
     watched: Arc<Watched>,
     from: Revision,
 ) -> Result<Read, StateError> {
-    // The summary is published after the tables, so the tables that are read below have this revision.
+    // A revision is published in the summary only after its tables are published. So the tables that are read below include `newest`.
     let newest = state.summary().revision();
     let wanted = watched.clone();
     let max_bytes = BATCH_MAX_BYTES.min(state.reservations.memory.usage().capacity / BATCHES_MIN_COUNT);
@@ -291,7 +301,8 @@ async fn read_from(
     })
 }
 
-/// Reads a watch's part of a large revision if that part fits into about one chunk.
+/// Reads a watch's events in a large revision at once, if they fit into about one chunk. Otherwise returns `Read::Large`, so
+/// that they are read in chunks later.
 async fn read_if_few(mut chunks: Chunks) -> Result<Read, StateError> {
     let mut events: Vec<Event> = Vec::new();
     while !chunks.is_done() {

@@ -1,7 +1,8 @@
-//! Runs the reads of watches as tasks of their own.
+//! Runs each watch's reads of the history in a separate task.
 //!
-//! A stream is polled only while its client takes events. A read inside the stream could therefore hold one of the few permits to read the
-//! history indefinitely, and would lose its position in the queue whenever the wait for the next event is cancelled.
+//! A watch stream is polled only while its client takes events. If a read ran inside the stream's own future, a stalled client
+//! could hold one of the few permits to read the history indefinitely. The read would also lose its position in the queue
+//! whenever the wait for the next event is cancelled.
 
 use std::io;
 use std::sync::Arc;
@@ -38,7 +39,8 @@ impl<T> Drop for Task<T> {
 
 /// Reads the history on a thread that may block, and returns the result with a memory reservation for the changes in it.
 ///
-/// If that memory is not available, the result is dropped, and read again after `recipient` has waited for the memory.
+/// If that memory is not available at once, the function drops the result, waits for the memory on behalf of `recipient`, and
+/// reads again.
 pub(super) async fn read_history<T: Send + 'static>(
     state: &Arc<WatchedState>,
     recipient: Recipient,
@@ -55,7 +57,8 @@ pub(super) async fn read_history<T: Send + 'static>(
             let reading = runtime::blocking(move || {
                 (source.read_tables(|tables| read(&source.history(tables))), permit)
             });
-            // The permit is held until the result has reserved its memory or is dropped, so only a few uncharged results exist at once.
+            // The permit to read is held until the result has reserved its memory or is dropped. So only a few results at a time
+            // take memory without a reservation.
             let (result, permit) = reading.await.map_err(task_error)?;
             let result = result?;
             let reservation = reserved.or_else(|| state.reservations.reserve(recipient, changes_in(&result)));

@@ -13,10 +13,11 @@ use crate::copies::snapshot::growing::evict_behind;
 use crate::files::disk::DiskFile;
 use crate::mvcc::encoding::ChangeId;
 
-/// The longest row in a run. Reading a longer row from the state is already sequential.
+/// The longest row that is put into a sorted run. A longer row is read directly from the state, because reading it is sequential
+/// I/O anyway.
 pub(super) const ROW_MAX_BYTES: usize = 64 * 1024;
 
-/// Bytes of one read or write. More are no faster.
+/// The most bytes in one read or write of the temporary file. Larger buffers are no faster.
 const BUFFER_MAX_BYTES: usize = 256 * 1024;
 
 const _: () = assert!(2 * ROW_MAX_BYTES <= BUFFER_MAX_BYTES);
@@ -27,7 +28,7 @@ pub(super) struct Runs {
     written_bytes: u64,
     /// The ID of the first change among the rows that are being collected for the next sorted run.
     open_from: Option<ChangeId>,
-    /// The rows of the open run, or of the run that is being written.
+    /// The rows of the newest run, while they are collected and until they are written to the file.
     rows: Vec<u8>,
     /// For each row that is not written yet, its key's position in the batch and its byte range in `rows`.
     index: Vec<(u32, Range<usize>)>,
@@ -63,7 +64,8 @@ impl Runs {
         self.ended.clear();
     }
 
-    /// Adds the row of a change, which must be later than the last one.
+    /// Adds a row to the run that is being collected. Rows must be added in ascending order of `change`. `rank` is the position
+    /// of the row's key in the batch.
     pub(super) fn push(&mut self, change: ChangeId, rank: u32, row: &[u8]) {
         assert!(!self.is_writing(), "a run is written before the next one begins");
         if row.len() > ROW_MAX_BYTES {
@@ -82,7 +84,7 @@ impl Runs {
         self.rows.len() + size_of_val(self.index.as_slice())
     }
 
-    /// Closes the open run, and sorts its rows by rank for [`Self::write_step`].
+    /// Ends the run that is being collected, and sorts its rows into key order, in which [`Self::write_step`] writes them.
     pub(super) fn end_run(&mut self) {
         let Some(first) = self.open_from.take() else { return };
         self.index.sort_unstable_by_key(|(rank, _)| Reverse(*rank));
@@ -94,7 +96,8 @@ impl Runs {
         self.open_from.is_none() && !self.index.is_empty()
     }
 
-    /// Writes the next rows of the last run. A whole run could take longer than the receiver of the backup waits.
+    /// Writes one buffer of the newest run's rows to the file. Writing a whole run at once could take so long that the backup's
+    /// receiver times out.
     pub(super) fn write_step(&mut self) -> io::Result<()> {
         let mut buffer = Vec::with_capacity(BUFFER_MAX_BYTES);
         while let Some((_, place)) =
@@ -152,7 +155,8 @@ fn read_number(reader: &mut impl Read) -> io::Result<u32> {
     Ok(u32::from_le_bytes(bytes))
 }
 
-/// A part of the file. What was read leaves the page cache, where it would displace the state.
+/// Reads a byte range of the temporary file. It evicts what it has read from the page cache, so that those bytes do not displace
+/// the state's pages.
 struct Section {
     file: Arc<dyn DiskFile>,
     start: u64,

@@ -26,8 +26,8 @@ const DEPTH_MAX_COUNT: usize = 48;
 /// The longest key, which is bbolt's own limit.
 const ROW_KEY_MAX_BYTES: u32 = 32 * 1024;
 
-/// The longest value that is read. It is above Aspen's limit, so that the error for an oversized value can
-/// name its key, and so that such a value does no harm once it is deleted.
+/// The longest value that is read from etcd's database. It is above Aspen's own limit for two reasons. The error for an
+/// oversized value can then name its key, and an oversized value that etcd has since deleted does not prevent the restore.
 const ROW_VALUE_MAX_BYTES: usize = 4 * limits::REQUEST_CEILING_BYTES;
 
 /// A byte range in the database file.
@@ -57,7 +57,8 @@ struct Level {
     elements: Bytes,
     /// The offset of the first of `elements` in the file.
     offset: u64,
-    /// The part of the node that no earlier element has used.
+    /// The file offsets in this node that lie after all keys and values visited so far. The next row must be within them, so
+    /// that rows cannot overlap.
     unused: std::ops::Range<u64>,
 }
 
@@ -104,7 +105,7 @@ impl<R: Read + Seek> Database<R> {
         Ok(Self { file: BufReader::new(file), position: 0, meta: second.filter(is_newer).unwrap_or(first) })
     }
 
-    /// The length that the database claims to have. The caller compares it with the file's before it reads on.
+    /// The database's length according to its meta page. The caller compares this with the file's real length before it reads further.
     pub(crate) fn bytes(&self) -> u64 {
         self.meta.database_bytes()
     }

@@ -1,7 +1,8 @@
-//! Writes a bbolt database from sorted rows, from its first page to its last.
+//! Writes a bbolt database from sorted rows, sequentially from its first page to its last.
 //!
-//! Children are written before their parents, so the meta pages at the start depend on all that follows. The caller gets
-//! the [`Meta`] at the end, and writes the same rows a second time if it cannot go back.
+//! Children are written before their parents, so the meta pages at the start of the file depend on all later pages. The caller
+//! gets the [`Meta`] only at the end. If it cannot seek back to the start, it writes the same rows twice, first only to get the
+//! meta pages.
 //!
 //! # Invariants
 //! - Every branch has at least two children. bbolt panics when it deletes from one that has fewer.
@@ -13,8 +14,8 @@ use super::{
     BRANCH, BUCKET, BUCKET_BYTES, ELEMENT_BYTES, FREELIST, HEADER_BYTES, Header, LEAF, META_PAGES_COUNT, Meta,
 };
 
-/// The pages of a leaf, unless its only row needs more. With a single page, a row of just over half a page
-/// would waste the rest.
+/// The number of pages that a leaf takes, unless it has a single row that needs more. With leaves of one page, a row of just
+/// over half a page would waste the rest of that page.
 const LEAF_PAGES_COUNT: usize = 4;
 
 /// The estimated bytes that each child takes in a branch page: its element, and a key of etcd's bucket `key`.
@@ -26,7 +27,7 @@ type Child = (Vec<u8>, u64);
 /// The elements of a node that is not written yet.
 #[derive(Default)]
 struct Node {
-    /// The flags of a row or the page of a child, and the lengths of the key and the value.
+    /// For each element: its flags (in a leaf) or its child's page (in a branch), its key's length, and its value's length.
     elements: Vec<(u64, usize, usize)>,
     data: Vec<u8>,
 }
@@ -193,7 +194,7 @@ impl<'d, W: Write> Tree<'d, W> {
         let orphans = &mut self.orphans[level];
         let fanout = self.database.page_bytes as usize / CHILD_BYTES;
         orphans.push(child);
-        // Two children are held back, so that the last branch of the level has at least two.
+        // A branch is written only if two children remain afterwards, so that the last branch of this level also gets at least two.
         if orphans.len() < fanout + 2 {
             return Ok(());
         }
