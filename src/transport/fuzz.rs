@@ -1,8 +1,8 @@
-//! The fuzz targets that `fuzz/` runs. Each checks what must hold for any bytes on one kind of stream, or in a
-//! ticket.
+//! The fuzz targets that `fuzz/` runs. Each passes arbitrary bytes to the decoders of one kind of stream, or of tickets, and
+//! checks the properties that must hold for any input.
 //!
-//! Requests are read by the same functions that read them from a connection. Messages that irpc reads itself are
-//! decoded as irpc decodes them. The first byte of an input selects the side of the protocol that the rest is for.
+//! Requests are read by the same functions that read them from a connection. Messages that the RPC library irpc reads itself are
+//! decoded as irpc decodes them. The first byte of an input selects which side of the protocol receives the remaining bytes.
 
 use std::fmt::Display;
 use std::str::FromStr;
@@ -102,7 +102,7 @@ fn further<T: Serialize + DeserializeOwned>(
     }
 }
 
-/// The first exchange of a connection between nodes.
+/// Fuzzes the first exchange on a connection between nodes: the hello, and the answer to it.
 pub fn wire_hello(input: &[u8]) -> bool {
     let Some((&kind, mut recv)) = input.split_first() else { return false };
     match kind {
@@ -112,7 +112,7 @@ pub fn wire_hello(input: &[u8]) -> bool {
     }
 }
 
-/// A stream of `aspen/raft/2`, or an answer on one.
+/// Fuzzes `aspen/raft/2`: a stream of requests, or one of the answers.
 pub fn wire_raft(input: &[u8]) -> bool {
     let Some((&kind, mut recv)) = input.split_first() else { return false };
     match kind {
@@ -215,7 +215,7 @@ pub fn wire_join(input: &[u8]) -> bool {
     }
 }
 
-/// The stream of `aspen/snapshot/2` with the snapshot that arrives on it, or the answer.
+/// Fuzzes `aspen/snapshot/2`: the sender's stream, including the snapshot's bytes, or the receiver's answer.
 ///
 /// A file that is received must have the announced length, and must be a valid snapshot or be refused.
 pub fn wire_snapshot(input: &[u8]) -> bool {
@@ -265,8 +265,8 @@ pub fn ticket(input: &[u8]) -> bool {
     match kind {
         b'n' => is_text_of::<NodeTicket>(&text).is_some_and(usable),
         b'j' => is_text_of::<JoinTicket>(&text).is_some(),
-        // These kinds take a ticket's raw bytes, because a fuzzer rarely gets through the prefix and the base32
-        // encoding.
+        // For these values of the first byte, the input is a ticket's raw bytes, which are converted to text here. A fuzzer
+        // would rarely guess a text with the right prefix and valid base32.
         b'N' => is_text_of::<NodeTicket>(&as_text::<NodeTicket>(rest)).is_some_and(usable),
         b'J' => is_text_of::<JoinTicket>(&as_text::<JoinTicket>(rest)).is_some(),
         b'C' => is_text_of::<ClientTicket>(&as_text::<ClientTicket>(rest)).is_some(),

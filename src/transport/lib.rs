@@ -1,17 +1,17 @@
-//! The network of a node: one iroh endpoint, which its public key identifies, with separate QUIC connections for each
-//! purpose.
+//! The network of a node: one iroh endpoint, which its public key identifies, with separate QUIC connections for each purpose.
 //!
-//! It carries Raft's messages, snapshots, requests that followers forward, requests of clients, and the sessions of
-//! actors. It must never read more from an unknown peer than one short message with a ticket or a proof of the cluster
-//! secret. A failure of one stream must never affect another stream.
+//! It carries Raft's messages, snapshots, requests that followers forward, requests of clients, and the sessions of actors. It
+//! must never read more from an unknown peer than one short message with a ticket or a proof of the cluster secret. A failure of
+//! one stream must never affect another stream.
 //!
-//! Each stage is built from the one before it: the [`NodeEndpoint`] is bound, the [`Dialer`] needs the open storage, Raft
-//! starts on the dialer's [`Network`](peer::raft::network::Network), and the [`Server`](peer::server::Server) needs Raft.
+//! The parts start in this order, each built from the one before it. First the [`NodeEndpoint`] is bound. The [`Dialer`] follows
+//! once the storage is open. Raft then starts on the dialer's [`Network`](peer::raft::network::Network). Last comes the
+//! [`Server`](peer::server::Server), which needs Raft.
 //!
 //! # Invariants
-//! - A connection is checked twice: its key and protocol in the handshake, and then the content of its hello.
-//! - Until it is admitted, a connection has two streams and a window of 64 KiB. Unauthenticated callers have a limited
-//!   share of the handshakes.
+//! - A connection is checked twice: its key and protocol in the handshake, and then the content of its first message, the hello.
+//! - Until it is admitted, a connection has two streams and a window of 64 KiB. Unauthenticated callers have a limited share of
+//!   the handshakes.
 //! - Every message has a size limit, which is checked before memory is allocated. Every wait has a timeout.
 //! - Bulk data, such as log entries and snapshots, never shares a connection with heartbeats and votes.
 
@@ -36,5 +36,5 @@ pub use self::peer::connection::rate_limit::UNAUTHENTICATED_CALLERS_MAX_COUNT;
 /// Time to set up a connection: handshake and hello.
 pub const WIRE_CONNECT_TIMEOUT_MS: u64 = 3_000;
 
-/// Time in which the other nodes of one network must find a node that moves to another address.
+/// After a node's address changes, the other nodes on the same network must find the node again within this time.
 pub const FOLLOWED_WITHIN_MS: u64 = 5_000;

@@ -18,7 +18,7 @@ use aspen_client::token::HttpToken;
 use data_encoding::HEXLOWER;
 use iroh::SecretKey;
 
-/// Largest file that holds a key or a token. Two of the longest tokens in UTF-16 take a quarter of that.
+/// Size limit of a file that holds a key or a token. Two tokens of the maximum length, encoded in UTF-16, take a quarter of it.
 const SECRET_FILE_MAX_BYTES: u64 = 16 * 1024;
 
 /// A secret without the white space around it. It is never empty.

@@ -43,14 +43,15 @@ struct State {
     known: KnownNodes,
     /// The addresses that each node sent in its last hello.
     heard: BTreeMap<NodeId, NodeInfo>,
-    /// The address on the last direct path to the owner of each key.
+    /// For each node's public key, the node's address on the last direct (not relayed) path to it.
     working: BTreeMap<PublicKey, SocketAddr>,
     /// Unverified addresses of each node, which other sources have reported since its last hello.
     unverified: BTreeMap<NodeId, NodeInfo>,
     /// The host names in the settings, each with the addresses that it last resolved to.
     host_names: BTreeMap<PublicKey, BTreeMap<HostName, Vec<SocketAddr>>>,
     lookup: Option<MemoryLookup>,
-    /// If the relay multiplexer runs, iroh is given this relay on loopback in place of each node's real relay.
+    /// The loopback address of the relay multiplexer, if it runs. The multiplexer passes datagrams to and from the real relays,
+    /// so iroh is given this address in place of each node's real relay.
     loopback_relay: Option<String>,
     /// The permitted networks. Together with the endpoint's sockets in `bound`, they limit the addresses that iroh is
     /// given.
@@ -71,10 +72,11 @@ impl AddressBook {
         Self::from(KnownNodes::new(node_id, public_key))
     }
 
-    /// Adds a node that an operator has just named. The node is admitted, and its addresses replace older ones.
+    /// Declares a node that an operator has just named. The node may then connect even if it is not a member, and the addresses
+    /// in `peer` replace older ones.
     ///
     /// # Errors
-    /// [`DeclareError`] if the ticket contradicts what is known.
+    /// [`DeclareError`] if `peer` contradicts what is known about the nodes.
     pub fn declare(&self, peer: Peer) -> Result<(), DeclareError> {
         let mut state = self.lock();
         let node_id = peer.node_id;
@@ -87,10 +89,10 @@ impl AddressBook {
         Ok(())
     }
 
-    /// Checks whether a node could be declared, and changes nothing.
+    /// Checks whether `declare` would accept `peer`, and changes nothing.
     ///
     /// # Errors
-    /// [`DeclareError`] if the ticket contradicts what is known.
+    /// [`DeclareError`] if `peer` contradicts what is known about the nodes.
     pub fn check(&self, peer: &Peer) -> Result<(), DeclareError> {
         self.lock().known.check(peer)
     }
@@ -107,7 +109,8 @@ impl AddressBook {
         self.notify();
     }
 
-    /// Forgets a node that is [`KnownNodes::removable`], and returns its key, which must be disconnected.
+    /// Forgets a node that an operator has declared, if it is neither a member nor in the settings ([`KnownNodes::removable`]).
+    /// Returns its key, whose connections the caller must close.
     pub fn remove(&self, node_id: NodeId) -> Option<PublicKey> {
         let key = self.lock().known.removable(node_id)?;
         self.forget(node_id);
@@ -145,8 +148,9 @@ impl AddressBook {
         self.apply_membership_reports(|known| Vec::from_iter(known.vouched(by, members).then_some(by)));
     }
 
-    /// Lets `reports` apply reported memberships, and publishes the result. `reports` returns the nodes whose reports
-    /// were accepted.
+    /// Runs the closure `reports`, which applies reported memberships to the known nodes, and returns the IDs of the nodes whose
+    /// reports it accepted. If there are any, passes the members' addresses to iroh, and notifies the address book's
+    /// subscribers.
     pub(crate) fn apply_membership_reports(&self, reports: impl FnOnce(&mut KnownNodes) -> Vec<NodeId>) {
         let mut state = self.lock();
         let believed = reports(&mut state.known);
@@ -168,7 +172,7 @@ impl AddressBook {
         self.notify();
     }
 
-    /// Notes the ID under which the owner of a key says hello ([`KnownNodes::note_running`]).
+    /// Records that the node with this key has introduced itself as `node_id` in its hello. See [`KnownNodes::note_running`].
     pub(crate) fn note_running(&self, node_id: NodeId, key: &PublicKey) {
         self.lock().known.note_running(node_id, key);
     }
@@ -183,7 +187,7 @@ impl AddressBook {
         self.lock().known.logged_members().clone()
     }
 
-    /// Whether the key is a member's, rather than one that was only declared.
+    /// Whether the key belongs to a member of the cluster. It is false for a node that an operator has only declared as a peer.
     pub(crate) fn is_members(&self, key: &PublicKey) -> bool {
         self.lock().known.is_member(key)
     }
@@ -316,7 +320,8 @@ impl State {
         }
     }
 
-    /// Reports the outdated entries of `peers`, forgets the nodes that are no longer admitted, and returns their keys.
+    /// Handles the nodes that a change of the membership has removed: logs a warning for each entry of the setting `peers` that
+    /// is now outdated, and forgets the removed nodes' addresses. Returns the keys that are no longer admitted.
     fn dismiss(&mut self, dismissed: Dismissed) -> Vec<PublicKey> {
         let Dismissed { keys: removed, removed_entries, ignored } = dismissed;
         for (node_id, key) in removed_entries {

@@ -142,8 +142,10 @@ pub(crate) fn of_paths<'a>(
     })
 }
 
-/// Picks the obstacle to report. If one path has no obstacle, the node is probably down, so nothing is reported. The
-/// exception is a node that has answered the small probes on another path, and so is running.
+/// Picks the obstacle to report, given the obstacle, if any, on each path to an unresponsive node.
+///
+/// Normally an obstacle is reported only if every path has one. If a path is clear, the node is probably just down. The
+/// exception is a path that loses only large packets: the node has answered the small probes there, so it is running.
 fn decisive(paths: &[(SocketAddr, Option<Obstacle>)]) -> Option<(SocketAddr, Obstacle)> {
     let are_all_blocked = paths.iter().all(|(_, obstacle)| obstacle.is_some());
     let blocked = paths.iter().filter_map(|(addr, obstacle)| Some((*addr, (*obstacle)?)));

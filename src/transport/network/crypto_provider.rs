@@ -12,9 +12,9 @@ pub fn choose_provider() {
     Arc::unwrap_or_clone(iroh_relay::tls::default_provider()).install_default().ok();
 }
 
-/// Returns iroh's provider without P-384, so that peers agree on X25519, which costs a fraction of the CPU time.
+/// Returns iroh's provider without the key exchange P-384, so that peers agree on X25519, which costs a fraction of the CPU time.
 ///
-/// Another order would not be enough: a server of rustls 0.23.49 chooses P-384 whenever both ends support it.
+/// Listing X25519 first would not be enough: a server of rustls 0.23.49 chooses P-384 whenever both ends support it.
 pub(crate) fn without_p384() -> Arc<CryptoProvider> {
     let mut provider = Arc::unwrap_or_clone(iroh_relay::tls::default_provider());
     provider.kx_groups.retain(|group| group.name() != NamedGroup::secp384r1);

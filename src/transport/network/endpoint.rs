@@ -112,7 +112,7 @@ pub struct NodeEndpoint {
     pub(crate) observed: ObservedAddresses,
     announced: watch::Receiver<Vec<SocketAddr>>,
     pub(crate) rejection_log: RejectionLog,
-    /// Counts the connections of unknown keys that iroh has been given.
+    /// The number of incoming connections from unknown keys that have completed iroh's handshake.
     pub(crate) unknown_count: Arc<AtomicU64>,
     pub(crate) relay_metrics: Option<Arc<RelayMetrics>>,
     http_addr: Option<SocketAddr>,
@@ -226,8 +226,8 @@ impl NodeEndpoint {
     pub fn own_peer(&self) -> Peer {
         let addr = self.iroh.addr();
         let addresses = self.announced.borrow().clone();
-        // The configured relay comes first, because iroh may not have reached it yet, or may know only the relay on
-        // loopback.
+        // Prefer the configured relay URL to the one that iroh reports. iroh may not have connected to the relay yet, or may
+        // know only the loopback address of the relay multiplexer.
         let own = match &self.reach.relay {
             Relay::Url(url) => Some(url),
             Relay::Disabled | Relay::N0 => None,
@@ -238,16 +238,18 @@ impl NodeEndpoint {
         Peer { node_id: self.node_id(), info }
     }
 
-    /// Another node's addresses as iroh must dial them.
+    /// Converts another node's addresses into those that iroh is to dial. Leaves only the addresses that this node may use, and
+    /// replaces the node's relay with the local relay multiplexer, if that runs.
     pub(crate) fn dialable(&self, info: &NodeInfo) -> NodeInfo {
         let mut info = self.relays.as_ref().map_or_else(|| info.clone(), |mux| mux.redirect(info));
         self.networks.restrict(&mut info, &self.iroh.bound_sockets());
         info
     }
 
-    /// Returns the address at which iroh dials a known node. It includes this node's own relay, because both nodes may
-    /// have been given a new relay while they were down. The multiplexer does not need that, because it tries all
-    /// relays.
+    /// Returns the address at which iroh dials a known node.
+    ///
+    /// If that node uses a relay, this node's own relay is added, because both nodes may have been given a new relay while they
+    /// were down. That is not needed if the relay multiplexer runs, because it tries all relays of the cluster.
     pub(crate) fn addr_of(&self, info: &NodeInfo) -> Option<EndpointAddr> {
         let addr = endpoint_addr(&self.dialable(info))?;
         Some(match &self.reach.relay {
@@ -269,7 +271,7 @@ impl NodeEndpoint {
         [self.own_peer()].into_iter().chain(others).take(max_count).collect()
     }
 
-    /// Yields whenever this node's addresses have changed since the last time, or since this was called.
+    /// Returns a stream that yields an item whenever this node's own addresses change. Changes from before this call are not reported.
     pub fn own_moves(&self) -> impl Stream<Item = ()> + Send + Unpin + use<> {
         let mut announced = self.announced.clone();
         announced.mark_unchanged();

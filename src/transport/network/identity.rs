@@ -48,7 +48,7 @@ pub enum IdentityError {
         /// The file.
         path: PathBuf,
     },
-    /// A new key would be readable by others.
+    /// The directory's file system ignores private permissions, so other users could read a new key.
     #[error(
         "cannot keep a secret key in {}: its file system shows a private file with mode {mode:04o}. Mount it so that only the owner can read files, or create a key on another file system with `aspen-node keygen --out FILE`, and name it in secret_key_file (for `aspen connect`, in --key-file)",
         dir.display()
@@ -95,7 +95,8 @@ impl Identity {
         if let Some(configured) = Self::configured(secret_key_file, credentials_dir)? {
             return Ok(Some(configured));
         }
-        // The group may have access, as to a credential: Kubernetes grants it to a pod's `fsGroup` at each mount.
+        // As with a systemd credential, the file may be accessible to its group, because Kubernetes grants that access to a
+        // pod's `fsGroup` at each mount.
         match Self::read(data_dir.join(SECRET_KEY_FILE_NAME), Some(data_dir)) {
             Err(IdentityError::SecretFile(SecretFileError::Read { source, .. }))
                 if source.kind() == io::ErrorKind::NotFound =>
@@ -124,7 +125,8 @@ impl Identity {
         }
     }
 
-    /// Reads the new key back, so that a file system on which the next start would refuse it fails this start.
+    /// Generates a key file in `dir`, and reads it back. If the file system exposes the file to other users, this start then
+    /// fails, instead of only the next one.
     fn generate_in(dir: &Path) -> Result<Self, IdentityError> {
         let new = Self::generate(dir.join(SECRET_KEY_FILE_NAME))?;
         match Self::read(new.path, Some(dir)) {
@@ -182,8 +184,8 @@ fn write_new(path: &Path, secret_key: &SecretKey) -> Result<(), IdentityError> {
     RealDisk.sync_dir(disk::parent(path)).map_err(failed)
 }
 
-/// Renames a file, unless the new name is taken. A hard link does that atomically, but many network file systems
-/// lack hard links.
+/// Renames a file, but fails if `to` already exists. It uses a hard link, which makes that check atomic, unless the file system
+/// lacks hard links, as many network file systems do.
 fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
     if fs::hard_link(from, to).is_ok() {
         return Ok(());

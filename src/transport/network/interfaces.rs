@@ -1,7 +1,7 @@
-//! The addresses of this machine, kept current by one thread for the whole process.
+//! Tracks the IP addresses of this machine. One thread for the whole process lists the interfaces again after each change.
 //!
 //! # Invariants
-//! - The routing table is never listed, and no task of a node waits for a list of interfaces after the first.
+//! - The kernel's routing table is never listed. Only the first listing of the interfaces makes a task of the node wait.
 //! - If a change interrupts a listing, an address that the listing has missed is not reported as lost.
 
 mod kind;
@@ -17,18 +17,20 @@ use tokio::sync::watch;
 
 pub(crate) use self::kind::Kind;
 
-/// Pause between a change and the next listing, because changes come in groups.
+/// Shortest pause between a change of the interfaces and listing them again, because changes come in groups.
 const PAUSE_MIN_MS: u64 = 100;
 
-/// The pause grows to this many times the duration of a listing, which limits the thread's CPU time.
+/// The pause before the interfaces are listed again is this many times as long as the last listing took. That limits the
+/// thread's CPU time.
 const PAUSE_FACTOR: u32 = 20;
 
-/// The longest pause, so that a move is noticed in time. The default route is checked as often.
+/// Longest pause before the interfaces are listed again, so that a new address is noticed in time. The default route is also
+/// checked at this interval.
 const PAUSE_MAX_MS: u64 = 2_000;
 const _: () = assert!(PAUSE_MAX_MS < crate::FOLLOWED_WITHIN_MS);
 
-/// Addresses for finding the source address of the default route. They are reserved for documentation, so only
-/// the default route covers them.
+/// Destinations whose route is looked up to find the source address of the default route. These addresses are reserved for
+/// documentation, so only the default route covers them.
 const ELSEWHERE: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(203, 0, 113, 254)), IpAddr::V6(Ipv6Addr::new(0x3fff, 0, 0, 0, 0, 0, 0, 1))];
 
@@ -40,7 +42,7 @@ pub(crate) struct Address {
     pub(crate) net: IpNet,
     pub(crate) interface: String,
     pub(crate) kind: Kind,
-    /// Whether the default route sends from it.
+    /// Whether this is the source address of packets that take the default route.
     pub(crate) is_default: bool,
 }
 
@@ -49,14 +51,14 @@ pub(crate) fn current() -> Arc<[Address]> {
     subscribe().borrow().clone()
 }
 
-/// Lists the addresses once, without starting the thread. It is for a client, whose iroh endpoint notices
-/// changes by itself.
+/// Lists the addresses once, without starting the thread that tracks them. A client does not need that thread, because its iroh
+/// endpoint notices changes by itself.
 pub(crate) fn list() -> Vec<Address> {
     let links = netlink::list().map(|listing| listing.links).unwrap_or_default();
     kind::classify(&links, &ELSEWHERE.map(source_for))
 }
 
-/// Follows [`current`]. The first call starts the thread.
+/// Returns a receiver for each new value of [`current`]. The first call starts the thread that tracks the addresses.
 pub(crate) fn subscribe() -> watch::Receiver<Arc<[Address]>> {
     let start = || {
         let sender = watch::Sender::default();
@@ -70,12 +72,13 @@ pub(crate) fn subscribe() -> watch::Receiver<Arc<[Address]>> {
     ADDRESSES.get_or_init(start).subscribe()
 }
 
-/// Whether an address is known to be this machine's. It does not start the thread.
+/// Whether `ip` is one of this machine's tracked addresses. Returns false if the thread that tracks them has not been started,
+/// and does not start it.
 pub(crate) fn has(ip: IpAddr) -> bool {
     ADDRESSES.get().is_some_and(|all| all.borrow().iter().any(|own| own.net.addr() == ip))
 }
 
-/// The address from which this machine would send to another, if it has a route there. Nothing is sent.
+/// Returns the source address that this machine would use to send to `ip`, or `None` if it has no route to `ip`. No packet is sent.
 pub(crate) fn source_for(ip: IpAddr) -> Option<IpAddr> {
     let any: IpAddr = if ip.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).ok()?;
@@ -83,7 +86,7 @@ pub(crate) fn source_for(ip: IpAddr) -> Option<IpAddr> {
     Some(socket.local_addr().ok()?.ip())
 }
 
-/// Whether the Internet has no route to an address.
+/// Whether `ip` is not routable on the Internet: a private, carrier-grade NAT, link-local or loopback address.
 pub(crate) fn is_private(ip: IpAddr) -> bool {
     match ip {
         IpAddr::V4(ip) => {

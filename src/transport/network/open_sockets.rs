@@ -11,7 +11,8 @@ use socket2::{SockRef, Socket};
 pub(crate) fn for_each(mut visit: impl FnMut(&Socket)) {
     let entries = std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
     for number in entries.filter_map(|entry| entry.file_name().to_str()?.parse::<RawFd>().ok()) {
-        // SAFETY: callers only query a descriptor until they know it as iroh's, and a query of a closed one fails.
+        // SAFETY: until a caller has identified a descriptor as one of iroh's sockets, it only queries the descriptor. Querying
+        // a closed descriptor just fails.
         #[expect(unsafe_code, reason = "the descriptor belongs to a library")]
         let descriptor = unsafe { BorrowedFd::borrow_raw(number) };
         visit(&SockRef::from(&descriptor));

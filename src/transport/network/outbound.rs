@@ -56,7 +56,8 @@ impl Outbound {
     pub(crate) async fn with_relays() -> io::Result<Self> {
         let mut outbound = Self { has_relays: true, ..Self::without_relays() };
         outbound.trust.load().await?;
-        // A relay's connection is a tunnel whatever its scheme, so any of the variables applies.
+        // A connection to a relay is tunneled through the proxy whether its URL is `http` or `https`, so each of these variables
+        // applies to all relays.
         let variables = ["HTTPS_PROXY", "HTTP_PROXY", "ALL_PROXY"];
         if let Some(proxy) = Proxy::find(&variables, &|name| std::env::var(name).ok()) {
             let upstream = Upstream::new(proxy, outbound.resolver.clone(), outbound.failures.clone());
@@ -65,13 +66,13 @@ impl Outbound {
         Ok(outbound)
     }
 
-    /// Returns a copy for iroh itself. Behind a multiplexer, iroh's only relay is on loopback, so the copy has
-    /// no proxy, and counts as having no relays.
+    /// Returns the copy of these settings with which to configure iroh's endpoint. If there is a relay multiplexer (`mux`), iroh
+    /// connects only to the multiplexer's relay on loopback. The copy then has no proxy, and counts as having no relays.
     pub(crate) fn behind<Mux>(&self, mux: Option<&Mux>) -> Self {
         if mux.is_some() { Self { has_relays: false, gateway: None, ..self.clone() } } else { self.clone() }
     }
 
-    /// Configures an endpoint.
+    /// Sets the resolver, the CAs and the proxy on the builder of an iroh endpoint.
     pub(crate) fn configure(&self, builder: Builder) -> Builder {
         let mut reports = NetReportConfig::default();
         // This check calls port 80 of a relay's host, and Aspen has no use for the result.
@@ -80,7 +81,8 @@ impl Outbound {
             .dns_resolver(self.resolver.for_iroh())
             .ca_tls_config(self.trust.for_iroh())
             .net_report_config(reports);
-        // iroh has one provider for peers and for relays, and the web server in front of a relay may accept only P-384.
+        // Disable the slow P-384 key exchange only if there are no relays. iroh uses one crypto provider for peers and for
+        // relays, and the web server in front of a relay may accept only P-384.
         let builder = if self.has_relays { builder } else { builder.crypto_provider(without_p384()) };
         self.gateway.iter().fold(builder, |builder, gateway| builder.proxy_url(gateway.url.clone()))
     }
@@ -88,8 +90,8 @@ impl Outbound {
     /// The known reasons why a relay is unreachable.
     pub(crate) fn causes_of(&self, relay: &RelayUrl) -> Vec<Cause> {
         let host = relay.host_str().unwrap_or_default();
-        // The resolver checks the route to a name. An IP address never reaches the resolver, so its route is
-        // checked here.
+        // For a host name, the resolver records whether this machine has a route to the host. An IP address never reaches the
+        // resolver, so its route is checked here.
         if let Ok(ip) = host.trim_matches(['[', ']']).parse() {
             self.failures.note(host, Step::Name, Cause::unless_routed(host, &[ip]));
         }

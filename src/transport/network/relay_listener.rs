@@ -1,13 +1,13 @@
 //! Accepts connections to the relay, and limits those that are not admitted yet.
 //!
-//! After the HTTP upgrade, the relay's library takes over the connection, and waits without a timeout for the proof
-//! of a key. So a connection keeps its slot here until the library has accepted or rejected the proof, which is
-//! when it drops the HTTP request. If that takes too long, the socket is shut down through a second handle.
+//! After the HTTP upgrade, the relay's library takes over the connection, and waits without a timeout for the caller to prove
+//! its key. So each connection holds one of a limited number of slots until the library has accepted or rejected that proof. The
+//! library drops the HTTP request at that moment, which is how this module notices. If the proof takes too long, the socket is
+//! shut down through a second handle.
 //!
 //! # Invariants
 //! - At most `RELAY_ARRIVALS_MAX_COUNT` connections wait for admission. Further ones wait in the system's backlog.
-//! - At most `RELAY_ARRIVALS_OF_SOURCE_MAX_COUNT` of them come from one source; further ones from
-//!   there are closed.
+//! - At most `RELAY_ARRIVALS_OF_SOURCE_MAX_COUNT` of them come from one source. Further connections from that source are closed.
 //! - Each connection is admitted or closed within `RELAY_HANDSHAKE_TIMEOUT_MS`, and is closed when the relay stops.
 
 use std::net::Shutdown;
@@ -37,7 +37,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 /// left for all other sources.
 pub(crate) const RELAY_ARRIVALS_OF_SOURCE_MAX_COUNT: usize = 64;
 
-/// Time for a connection to the relay to prove its key, and for all connections to end at a stop.
+/// Time for a caller of the relay to prove its key. When the relay stops, it also waits this long for all connections to end.
 pub(crate) const RELAY_HANDSHAKE_TIMEOUT_MS: u64 = 5_000;
 
 /// The reason that is sent to a key that is not admitted. Clients recognize it, so it must stay stable.

@@ -44,14 +44,16 @@ use super::outbound::Outbound;
 use super::relay_listener;
 use crate::ticket::node::endpoint_id;
 
-/// Relays that one endpoint uses. Each has a TCP connection, and gets a copy of the datagrams for an unresponsive peer.
+/// The most relays that one endpoint uses. Each takes a TCP connection, and gets a copy of every datagram that is sent to an
+/// unresponsive peer.
 const RELAYS_MAX_COUNT: usize = 8;
 
-/// The most peers with a route, which is several times the clients of one relay. The least recently used route is
-/// dropped first.
+/// The most peers for which a route is kept. This is several times the number of clients that one relay serves. The least
+/// recently used route is dropped first.
 const ROUTES_MAX_COUNT: usize = 1_024;
 
-/// Time without a datagram from a peer after which all relays are tried. The loss of a relay costs about this much.
+/// Time without a datagram from a peer after which datagrams to that peer are sent through all relays. So the loss of a relay
+/// interrupts traffic for about this long.
 const ROUTE_FRESH_MS: u64 = 500;
 
 /// An endpoint's relays. They are disconnected when this is dropped.
@@ -85,13 +87,13 @@ impl Route {
 }
 
 impl RelayMux {
-    /// Whether an endpoint with this relay uses the multiplexer. An `https` relay is left to iroh, which learns its
-    /// public address from it.
+    /// Whether an endpoint with this relay uses the multiplexer, which it does for an `http` relay. iroh connects to an `https`
+    /// relay itself, because it learns the endpoint's public address from such a relay.
     pub(crate) fn is_for(relay: &RelayUrl) -> bool {
         relay.scheme() == "http"
     }
 
-    /// Starts the loopback relay. `pass` is presented to the real relays.
+    /// Starts the multiplexer and its relay on loopback. `pass` proves to the real relays that this endpoint holds a join ticket.
     pub(crate) async fn start(
         secret_key: SecretKey,
         pass: Option<String>,
@@ -151,7 +153,8 @@ impl RelayMux {
         })
     }
 
-    /// Prepares a route to a node, with a link to its relay, and returns its addresses as iroh must dial them.
+    /// Prepares to dial a node through the multiplexer: adds a route to the node, and a link to its relay. Returns `info` with
+    /// the loopback relay in place of the node's relay, which is what iroh must dial.
     pub(crate) fn redirect(self: &Arc<Self>, info: &NodeInfo) -> NodeInfo {
         if let Some(url) = info.relay_url.as_ref().and_then(|url| url.parse().ok()) {
             let mut links = lock(&self.links);
@@ -218,7 +221,7 @@ impl RelayMux {
     }
 }
 
-/// Admits one key.
+/// The access control of the loopback relay, which admits only the endpoint's own key.
 #[derive(Debug)]
 struct OwnKey(EndpointId);
 

@@ -12,13 +12,14 @@ use crate::network::cause::Cause;
 use crate::network::endpoint::reach::{self, Relay};
 use crate::{Dialer, NodeEndpoint};
 
-/// The code of the findings.
+/// The code by which `aspen doctor` identifies a finding about a failed connection.
 pub const CONNECTION_FAILS: &str = "connection_fails";
 
 /// Pause between two checks. A cause is reported once two in a row have found it.
 const CHECK_INTERVAL_MS: u64 = 2_000;
 
-/// Passes the current findings to `publish`, and logs those that it returns as new. It never ends.
+/// Periodically passes the known causes of failed connections to `publish`, as findings. `publish` returns those that are new,
+/// and they are logged. It never ends.
 pub fn report_causes(
     dialer: Dialer,
     publish: Box<dyn Fn(Vec<Finding>) -> Vec<Finding> + Send>,
@@ -30,7 +31,8 @@ pub fn report_causes(
             let found = findings(&dialer).await;
             before.retain(|finding| found.contains(finding));
             for Finding { severity, message, action, .. } in publish(std::mem::replace(&mut before, found)) {
-                // A bypassed proxy, the only note, is already logged by the code that bypasses it.
+                // Notes are not logged here. The only note is that a proxy was bypassed, and the code that bypasses the proxy
+                // has logged that already.
                 if severity != Severity::Note {
                     tracing::warn!("{message}; {action}");
                 }

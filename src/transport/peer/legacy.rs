@@ -23,15 +23,18 @@ const ONLY_IN_0_1_0: &[u8] = b"aspen/actor/1";
 /// A node of release 0.1.1 accepts this ALPN, and one of 0.1.0 does not.
 const ONLY_IN_0_1_1: &[u8] = b"aspen/agent/1";
 
-// The first messages of release 0.1.0. Each begins with the number of its variant, which is 0.
+// The following types describe the first message on each kind of connection in release 0.1.0. Each message begins with the
+// number of its enum variant, which is 0.
 
-/// Variant, caller, callee, cluster, the caller's addresses, boot, incarnation.
+/// A node's hello in release 0.1.0: the variant number, the IDs of the caller and the callee, the cluster ID, and the caller's
+/// addresses, boot number and incarnation.
 type NodeHello = (u8, NodeId, NodeId, Option<ClusterId>, NodeInfo, u64, u64);
 
-/// Variant, cluster, secret, incarnation, whether it wants a vote, the caller's addresses.
+/// A request to join in release 0.1.0: the variant number, the cluster ID, the ticket's secret, the caller's incarnation,
+/// whether it wants a vote, and its addresses.
 type JoinRequest = (u8, ClusterId, JoinSecret, u64, bool, Option<NodeInfo>);
 
-/// Variant, cluster, boot.
+/// A client's hello in release 0.1.0: the variant number, the cluster ID and the boot number.
 type ClientHello = (u8, Option<ClusterId>, u64);
 
 /// Returns the error message for two nodes whose releases cannot be in one cluster.
@@ -93,7 +96,7 @@ fn refusal(protocol: &[u8], message: &[u8], own: NodeId) -> Option<String> {
     }
 }
 
-/// Decodes a message that has no bytes left over.
+/// Decodes a message. Returns `None` if decoding fails, or if bytes are left over.
 fn decode_all<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     let (message, rest) = postcard::take_from_bytes(bytes).ok()?;
     rest.is_empty().then_some(message)

@@ -1,4 +1,5 @@
-//! Carries the calls by which members notice a rolled-back data directory. The [`Guard`](aspen_raft::guard::Guard) makes them.
+//! Carries the calls by which members detect that a node has started on an older copy of its data directory. The
+//! [`Guard`](aspen_raft::guard::Guard) makes these calls.
 
 use aspen_membership::lineage::comparison::{Question, Reply};
 use aspen_model::{NodeId, PublicKey};
@@ -10,7 +11,7 @@ use super::connection::call::call;
 use super::connection::dialer::Dialer;
 use crate::wire::messages::{Compare, ReportDurablePosition};
 
-/// The other members, over this node's connections.
+/// Lets the rollback guard call the other members, over this node's connections.
 pub(crate) struct Witnesses(pub Dialer);
 
 #[async_trait]

@@ -65,7 +65,7 @@ pub struct Server {
     screening: Screening,
     /// QUIC's settings for a connection whose caller is not admitted yet.
     unknown: Arc<ServerConfig>,
-    /// The same settings with fewer pings, for a caller at the address of a known node.
+    /// QUIC's settings for a caller at the address of a known node. They are the same as `unknown`, but with fewer pings.
     of_peer: Arc<ServerConfig>,
     /// Throttles the log lines about refused hellos, for each known caller. All unknown callers share one throttle.
     refused: Mutex<BTreeMap<Option<NodeId>, LogThrottle>>,
@@ -102,13 +102,14 @@ impl Server {
         }
     }
 
-    /// Also answers nodes that prove the cluster secret, while this node has one.
+    /// Makes the server also answer nodes that call it by host name and prove the cluster secret. `names` holds `None` while
+    /// this node has no secret.
     #[must_use]
     pub fn with_names(self, names: watch::Receiver<Option<Arc<NameServer>>>) -> Self {
         Self { names, ..self }
     }
 
-    /// Also answers statements about recoveries.
+    /// Makes the server also answer the statements that nodes exchange about runs of `aspen-node recover`.
     #[must_use]
     pub fn with_split_watch(self, split: Arc<SplitWatch>) -> Self {
         Self { split: Some(split), ..self }
@@ -146,7 +147,7 @@ impl Server {
         }
     }
 
-    /// Serves one connection, which keeps its slot among the handshakes until it is admitted.
+    /// Serves one connection. `slot` counts it toward the limit of concurrent handshakes, and is held until the caller is admitted.
     async fn serve(self: Arc<Self>, incoming: Incoming, source: Source, slot: Slot) {
         let handlers = &self.handlers;
         let began = Instant::now();
@@ -192,7 +193,7 @@ impl Server {
         }
     }
 
-    /// Admits a node by its hello, and keeps its slot among the handshakes until then.
+    /// Admits a node if its hello is accepted. Until then, `slot` counts the connection toward the limit of concurrent handshakes.
     async fn admit_node(
         &self,
         connection: Connection,
@@ -211,7 +212,8 @@ impl Server {
         Some(connection)
     }
 
-    /// Serves a caller that must prove the cluster secret, and keeps its slot among the handshakes until it has.
+    /// Serves a caller that must prove the cluster secret. Until it has, `slot` counts the connection toward the limit of
+    /// concurrent handshakes.
     async fn serve_by_name(&self, connection: &Connection, source: Source, slot: Slot) {
         let names = self.names.borrow().clone();
         match names {
@@ -222,7 +224,7 @@ impl Server {
         self.gate.note_unauthenticated(source, Instant::now());
     }
 
-    /// Serves a client, which keeps its slot among the handshakes until it is admitted.
+    /// Serves a client. Until it is admitted, `slot` counts the connection toward the limit of concurrent handshakes.
     async fn serve_client(
         &self,
         connection: &Connection,
@@ -271,7 +273,8 @@ impl Server {
         None
     }
 
-    /// Whether a known node is at an address, or comes through a relay, which has checked its key.
+    /// Whether a connection appears to come from a known node: either from such a node's IP address, or through a relay under a
+    /// known key. The relay has checked that key.
     fn is_known_at(&self, addr: &IncomingAddr) -> bool {
         match addr {
             IncomingAddr::Ip(addr) => self.dialer.endpoint.book.is_known_address(addr),
@@ -298,15 +301,16 @@ impl Server {
             let names = self.names.borrow().clone();
             match self.screening.passes(&connection, names.as_deref()).await {
                 true => connection.handshake_completed().await.map(Some),
-                // If the caller has presented no key, the handshake has failed, and this returns its error.
+                // A caller without a key has failed its handshake. Awaiting the handshake returns that error.
                 false if connection.peer_identity().is_none() => {
                     connection.handshake_completed().await.map(|_| None)
                 }
                 false => Ok(None),
             }
         };
-        // A rejected caller really is at its address, because the handshake got that far. A failed or unfinished
-        // handshake is charged to an address only if that was validated before, because it may be spoofed.
+        // Decide whether the caller really is at its source address, because only then is the address charged to the rate limit.
+        // A rejected caller is, because the handshake got that far. After a failed or unfinished handshake, the address may be
+        // spoofed unless it was validated before.
         let is_there = match tokio::time::timeout(limit, shaken).await {
             Ok(Ok(Some(connection))) => return Some(connection),
             Ok(Ok(None) | Err(ConnectingError::LocallyRejected { .. })) => true,

@@ -1,12 +1,13 @@
 //! Exchanges statements with other nodes, so that a cluster never splits into two that both acknowledge writes.
 //!
-//! A `statement` has a node's testimony and what it knows of runs of `aspen-node recover`. The [`watch`] sends it without a hello,
-//! so it also passes between nodes that refuse each other. The crate `membership` decides what follows from it.
+//! A `statement` has what a node knows of runs of `aspen-node recover`, and its testimony: how far its log goes, whether it
+//! votes and serves, and which rollbacks it knows of. The [`watch`] module sends it without a hello, so that even nodes that
+//! refuse each other's hellos exchange statements. The crate `membership` decides what follows from a statement.
 //!
 //! # Invariants
-//! - A node that a recovery has stopped connects to members only for these exchanges.
-//! - The recovered node dials under a temporary key. If it is a copy of a running node, iroh would otherwise mistake
-//!   its address for the original's.
+//! - A node whose cluster was replaced by a recovery connects to members only for these exchanges.
+//! - The recovered node dials under a temporary key. It may be a copy of a node that still runs, and under the same key iroh
+//!   would mistake its address for the original's.
 
 mod asking;
 pub mod record_file;

@@ -1,8 +1,8 @@
-//! The client port over iroh, as `aspen connect` uses it (`aspen/client/2`).
+//! Tunnels the client port over iroh, as `aspen connect` uses it (`aspen/client/2`).
 //!
-//! The client sends a `Hello` on the first stream, and the node answers there with a `Report` twice a second. Each further
-//! stream carries the bytes of one TCP connection. A node refuses a client by closing the connection with a code and a
-//! sentence.
+//! The client sends a `Hello` on the first stream, and the node answers on that stream with a `Report` twice a second. Each
+//! further stream carries the bytes of one TCP connection. A node refuses a client by closing the connection with a code and an
+//! error message.
 
 mod client;
 mod direct;
@@ -37,10 +37,12 @@ pub(crate) const HELLO_MAX_BYTES: u64 = crate::wire::protocols::CLIENT_HELLO_MAX
 /// The code with which a node closes a connection that may be tried again.
 const NOT_NOW: u32 = 503;
 
-/// The reason of a node that is not in the cluster that a client looks for. Clients compare it, so it must stay stable.
+/// The reason with which a node closes the connection if the client's hello names another cluster. Clients compare the text, so
+/// it must stay stable.
 const OTHER_CLUSTER_REASON: &str = "it is not a member of the ticket's cluster";
 
-/// The reason instead, if a recovery has made one of the two clusters from the other. It must stay stable too.
+/// Sent in place of `OTHER_CLUSTER_REASON` if `aspen-node recover` has made the node's cluster from the ticket's cluster, or the
+/// reverse. Clients compare the text, so it must stay stable.
 const RECOVERED: &str = "its cluster has another ID than the ticket's, because of `aspen-node recover`";
 
 /// The first message of a client. Must stay stable.
@@ -50,7 +52,7 @@ pub(crate) struct Hello {
     pub(crate) cluster_id: Option<ClusterId>,
     /// The secret of its ticket, in case its key is not admitted yet.
     pub(crate) secret: Option<JoinSecret>,
-    /// The address at which programs reach it.
+    /// The local address on which the client accepts the TCP connections of programs.
     pub(crate) listen: SocketAddr,
 }
 
@@ -58,7 +60,7 @@ pub(crate) struct Hello {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Report {
     pub(crate) has_leader: bool,
-    /// Present in the first report, and when it has changed.
+    /// The cluster's ID and members. They are sent in the first report, and afterwards only when they have changed.
     pub(crate) cluster: Option<(ClusterId, Vec<Peer>)>,
     /// The address under which the node sees the client, unless the connection is relayed.
     #[serde(deserialize_with = "crate::wire::messages::or_empty")]

@@ -25,7 +25,7 @@ pub struct ClientTicket {
 /// Why a string is not a client ticket. The error does not repeat the string, which may be a secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParseClientTicketError {
-    /// It is meant for a node.
+    /// The string is a join ticket, which is meant for a new node.
     #[error("the ticket is a join ticket, which makes a node a member")]
     JoinTicket,
     /// It is something else, or only a part of a ticket.
@@ -48,7 +48,8 @@ impl Ticket for ClientTicket {
 impl FromStr for ClientTicket {
     type Err = ParseClientTicketError;
 
-    /// Also takes the ticket of a node, which is all that an admitted key needs.
+    /// Parses a client ticket. Also accepts a node's ticket, which has no secret, because a client whose key is already admitted
+    /// needs only an address.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         if saved::is_kind::<JoinTicket>(text) {
             return Err(ParseClientTicketError::JoinTicket);

@@ -10,11 +10,11 @@ use sha2::{Digest, Sha256};
 use super::saved;
 use crate::wire::messages::PEER_ADDRESSES_MAX_COUNT;
 
-/// Members whose addresses a join ticket holds. One of them must be up when the ticket is used. A longer
-/// ticket is harder to copy.
+/// The most members whose addresses a join ticket holds. One of them must be up when the ticket is used, but more members make
+/// the ticket longer and harder to copy.
 pub const JOIN_TICKET_MEMBERS_MAX_COUNT: usize = 5;
 
-/// Begins the ticket of a client. Must stay stable.
+/// The prefix of a client ticket's text. Must stay stable.
 pub(crate) const CLIENT_TICKET_KIND: &str = "aspenclient";
 
 /// A secret that admits nodes, or a client. It is printed only as part of its ticket.

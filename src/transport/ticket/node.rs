@@ -10,7 +10,7 @@ use super::join::JoinTicket;
 use super::saved;
 use crate::wire::messages::PEER_ADDRESSES_MAX_COUNT;
 
-/// A node's id, key and addresses in one word that can be copied.
+/// A node's ID, key and addresses, encoded as one string without spaces that is easy to copy.
 #[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
 #[display("{}", self.encode_string())]
 pub struct NodeTicket(pub Peer);
@@ -26,7 +26,7 @@ pub enum ParseTicketError {
     /// It is something else.
     #[error("'{start}…' is not a node ticket ({reason}): a ticket starts with '{kind}' and is stored in the file `endpoint` of a node's data directory", kind = NodeTicket::KIND)]
     Malformed {
-        /// How it begins.
+        /// The first characters of the string.
         start: String,
         /// What is wrong with it.
         reason: String,

@@ -1,4 +1,4 @@
-//! Tickets as people save them: wrapped, quoted, in upper case, or below a comment.
+//! Parses tickets in the forms in which people save them: wrapped over lines, quoted, in upper case, or below a comment.
 
 use aspen_client::text::encoded_word;
 use iroh_tickets::Ticket;
@@ -12,7 +12,8 @@ pub(super) fn is_kind<T: Ticket>(text: &str) -> bool {
 pub(super) fn decode<T: Ticket>(text: &str) -> Result<T, String> {
     let word = encoded_word(text);
     let ticket = T::decode_string(&word).map_err(|error| error.to_string())?;
-    // The decoder ignores trailing bytes, so it would take the first of two joined tickets and drop the second.
+    // Refuse text after the ticket. White space was removed above, and the decoder ignores trailing bytes, so of two tickets it
+    // would silently drop the second.
     if text.trim().contains(char::is_whitespace) && ticket.encode_string() != word {
         return Err("other text follows it".to_owned());
     }

@@ -17,7 +17,8 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 /// Largest message between nodes.
 pub(crate) const WIRE_MESSAGE_MAX_BYTES: u64 = 16 * 1024 * 1024;
 
-/// Time for a message to arrive completely, once it has begun or if it is the first on a new stream.
+/// Time for a message to arrive completely. It counts from the message's first byte, or from the opening of the stream for a
+/// stream's first message.
 pub(crate) const WIRE_REQUEST_READ_TIMEOUT_MS: u64 = 5_000;
 
 /// Time for the peer to read an answer, or a message with several answers. The node or client that asked gives up
@@ -30,7 +31,8 @@ const LEN_MAX_BYTES: usize = 4;
 /// The most memory that is allocated for a message before its bytes arrive. Most messages fit.
 const FIRST_BUFFER_MAX_BYTES: usize = 8 * 1024;
 
-/// A full buffer grows by at most this multiple of the bytes that have arrived. Growing may copy them, so it takes few steps.
+/// When the buffer for a message is full, it grows by at most this multiple of the bytes that have arrived. The factor is large,
+/// so that the buffer grows in few steps, because each step may copy those bytes.
 const BUFFER_GROWTH_FACTOR: usize = 32;
 
 const _: () = assert!((limits::APPEND_BATCH_MAX_BYTES as u64) * 2 < WIRE_MESSAGE_MAX_BYTES);

@@ -35,7 +35,7 @@ pub(crate) fn accepted_alpns() -> Vec<Vec<u8>> {
     PROTOCOLS.iter().map(|protocol| protocol.name).chain(aliases).map(<[u8]>::to_vec).collect()
 }
 
-/// The name of a connection's protocol, also if the connection uses its alias.
+/// Returns the current ALPN of a connection's protocol, even if the connection was made with the older ALPN that is its alias.
 pub(crate) fn protocol_of(connection: &Connection) -> &[u8] {
     Protocol::named(connection.alpn()).map_or(connection.alpn(), |protocol| protocol.name)
 }
@@ -45,7 +45,7 @@ pub(crate) fn uses_alias(connection: &Connection) -> bool {
     protocol_of(connection) != connection.alpn()
 }
 
-/// Connects for a protocol, and offers its alias too.
+/// Connects with the protocol `alpn`. Also offers that protocol's older ALPN, its alias, for a peer that knows only that one.
 pub(crate) async fn connect(
     endpoint: &Endpoint,
     addr: EndpointAddr,
@@ -91,7 +91,8 @@ pub(crate) struct Hello {
     /// The boot numbers of the caller's last starts, the newest first.
     #[serde(deserialize_with = "or_empty")]
     pub boots: Vec<u64>,
-    /// The caller's report of how far its log goes, whether it votes and serves, and which rollbacks it knows of.
+    /// The caller's report of how far its log goes, whether it votes and serves, and which nodes it knows to have started on a
+    /// rolled-back data directory.
     #[serde(deserialize_with = "or_empty")]
     pub testimony: Option<Testimony>,
 }
@@ -110,7 +111,7 @@ pub(crate) struct Welcome {
     /// The boot numbers of its last starts, the newest first.
     #[serde(deserialize_with = "or_empty")]
     pub boots: Vec<u64>,
-    /// The answering node's report of its log and its stage, with its response to the caller's report.
+    /// The answering node's report of how far its log goes and whether it votes and serves, with its response to the caller's report.
     #[serde(deserialize_with = "or_empty")]
     pub testimony: Option<Testimony>,
 }
@@ -194,13 +195,15 @@ pub(crate) enum RaftRpcProtocol {
     /// Sends the membership to a new node.
     #[rpc(tx = oneshot::Sender<()>)]
     ReportMembers(ReportMembers),
-    /// Reports the caller's durable position. The answer is the furthest position that the caller has reported.
+    /// Reports the caller's last committed entry and its vote, by which the callee can later detect a rollback of the caller's
+    /// data. The answer is the furthest such position that the caller has ever reported.
     #[rpc(tx = oneshot::Sender<DurablePosition>)]
     ReportDurablePosition(ReportDurablePosition),
     /// The address under which the caller sees the callee.
     #[rpc(tx = oneshot::Sender<()>)]
     ReportObservedAddress(ReportObservedAddress),
-    /// Asks for the callee's voucher for its membership, and for the vouchers that it keeps.
+    /// Asks for vouchers, which are signed memberships: the one that the callee signs for its own membership, and those that it
+    /// has stored from other members.
     #[rpc(tx = oneshot::Sender<Vec<Voucher>>)]
     Vouchers(AskVouchers),
     /// Asks whether the callee's log has the caller's entries. It needs cluster version 5.
@@ -217,8 +220,8 @@ pub(crate) struct AppendStream;
 pub(crate) struct Append {
     /// Raft's request.
     pub request: AppendRequest,
-    /// The leader's view, which a heartbeat may carry. Releases up to 0.1.3 ignore it. `None` is encoded as no bytes at
-    /// all.
+    /// Facts about the cluster that only the leader knows, which a heartbeat may carry. Releases up to 0.1.3 ignore this field.
+    /// `None` is encoded as no bytes at all.
     #[serde(deserialize_with = "or_empty", skip_serializing_if = "Option::is_none")]
     pub view: Option<Box<LeaderView>>,
 }
@@ -250,7 +253,7 @@ pub(crate) type ForwardAnswer = Result<ForwardReply, ClusterError>;
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct AskMembers;
 
-/// The entries of a follower, for its leader to compare.
+/// A follower's request that its leader check whether the leader's log has these entries of the follower.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Compare(pub Question);
 
@@ -294,11 +297,11 @@ pub(crate) enum SnapshotRpcProtocol {
     /// A complete snapshot, in chunks.
     #[rpc(tx = oneshot::Sender<SnapshotReply>, rx = mpsc::Receiver<Bytes>)]
     Install(InstallSnapshot),
-    /// A snapshot, from the offset that the receiver names. Release 0.1.1 drops this stream.
+    /// Offers a snapshot, and sends it from the offset that the receiver names. Release 0.1.1 drops this stream without an answer.
     #[rpc(tx = mpsc::Sender<OfferAnswer>, rx = mpsc::Receiver<Bytes>)]
     Offer(OfferSnapshot),
-    /// An offer of a snapshot that is still being written. An empty chunk marks its end. Release 0.1.3 drops this
-    /// stream, and so does a receiver that needs the exact length to know whether it has the space.
+    /// Offers a snapshot that is still being written. An empty chunk marks its end. Release 0.1.3 drops this stream without an
+    /// answer. So does a receiver that needs the exact length to know whether it has enough disk space.
     #[rpc(tx = mpsc::Sender<OfferAnswer>, rx = mpsc::Receiver<Bytes>)]
     OfferGrowing(OfferGrowing),
 }

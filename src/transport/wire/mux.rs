@@ -23,7 +23,7 @@ use super::frame::WIRE_MESSAGE_MAX_BYTES;
 /// The most requests or answers in one message. The clients of one node seldom have more in flight.
 pub(crate) const FORWARD_BATCH_MAX_COUNT: usize = 256;
 
-/// Bytes of requests or of read data after which no more is added to a message.
+/// Once the requests, or the read data in the answers, of a message reach this many bytes, no further one is added to that message.
 const FORWARD_BATCH_MAX_BYTES: usize = 1024 * 1024;
 
 const _: () =

@@ -1,7 +1,7 @@
-//! The protocols of the peer port: their names, who may call each, how a caller is authenticated, and which handler
-//! serves it.
+//! The protocols of the peer port: their names, who may call each, how a caller is authenticated, and which handler serves it.
 //!
-//! This table is a security boundary. The check after the handshake, the screening after a flood and the server all read it.
+//! This table is a security boundary. Three components read it: the check of a caller's key after the handshake, the screening
+//! that begins after a flood of unknown callers, and the server.
 //!
 //! # Invariants
 //! - A protocol that anyone may call reads one message of limited size before its caller is authenticated.
@@ -22,25 +22,27 @@ pub(crate) const ALPN_JOIN: &[u8] = b"aspen/join/2";
 pub(crate) const ALPN_NAME: &[u8] = b"aspen/name/1";
 /// Machines that apply for a node ID by their key.
 pub(crate) const ALPN_APPLY: &[u8] = b"aspen/apply/1";
-/// Members that show their vouchers to one that does not know them.
+/// Members that prove their membership to a member that does not know them, with vouchers that other members have signed.
 pub(crate) const ALPN_VOUCHER: &[u8] = b"aspen/voucher/1";
-/// Statements about runs of `aspen-node recover`, between current and lost members.
+/// Statements about runs of `aspen-node recover`, between current members and those that a recovery has removed.
 pub(crate) const ALPN_RECOVERY: &[u8] = b"aspen/recovery/1";
-/// Sessions between the node servers of members.
+/// The control plane's `ractor_cluster` sessions between members.
 pub(crate) const ALPN_ACTOR: &[u8] = b"aspen/actor/2";
-/// Calls to agents, with members that have no control actor.
+/// The control plane's older calls to a node's agent, which are used with members that have no control actor.
 pub(crate) const ALPN_AGENT: &[u8] = b"aspen/agent/1";
 
 /// Largest request to join or to apply: a secret and some addresses.
 pub(crate) const JOIN_REQUEST_MAX_BYTES: u64 = 4 * 1024;
 
-/// Largest request by name: one name, and a key from each other name.
+/// Size limit of a request on `ALPN_NAME`. The largest request has the caller's host name, and one key from the node at each
+/// other host name.
 pub(crate) const NAME_REQUEST_MAX_BYTES: u64 = 4 * 1024;
 
 /// Largest hello of a client.
 pub(crate) const CLIENT_HELLO_MAX_BYTES: u64 = 256;
 
-/// Largest statement. Release 0.1.3 reads only [`NOTICES_MAX_BYTES`], which is enough unless there are 16 notices.
+/// Size limit of a statement on `ALPN_RECOVERY`. Release 0.1.3 reads only [`NOTICES_MAX_BYTES`], which is enough unless the
+/// statement has 16 notices of recoveries.
 pub(crate) const STATEMENT_MAX_BYTES: u64 = NOTICES_MAX_BYTES + 2 * 1024;
 
 /// One protocol of the peer port.
@@ -76,7 +78,8 @@ pub(crate) enum Proof {
     ClientKeyOrTicket,
     JoinTicket,
     ClusterSecret,
-    /// Its key is listed or was a member's. Unless callers are screened, a ticket proves it too.
+    /// The settings list the caller's key, or it was a member's key. A join ticket is accepted too, except while unknown callers
+    /// are screened after a flood.
     MachineKey,
     /// Its vouchers show that it is a member.
     Vouchers,
@@ -99,7 +102,8 @@ pub(crate) enum Handler {
     Recovery,
 }
 
-/// All protocols that this node serves. The handshake prefers earlier rows, and names to aliases.
+/// All protocols that this node serves. If a caller offers several ALPNs, the handshake prefers earlier rows, and prefers a
+/// protocol's name to its alias.
 pub(crate) static PROTOCOLS: [Protocol; 10] = [
     Protocol {
         name: ALPN_RAFT,
@@ -189,8 +193,8 @@ impl Protocol {
         PROTOCOLS.iter().find(|protocol| protocol.name == alpn || protocol.alias == Some(alpn))
     }
 
-    /// The protocol of an incoming connection. The handshake accepts no name outside the table, and any other one would be
-    /// treated as Raft's, which admits no unknown key.
+    /// Returns the protocol of an incoming connection. The handshake accepts only ALPNs in the table. As a safe fallback, any
+    /// other ALPN is treated as Raft's protocol, which admits no unknown key.
     pub(crate) fn accepted(alpn: &[u8]) -> &'static Self {
         Self::named(alpn).or_else(|| Self::named(ALPN_RAFT)).expect("the table has Raft's protocol")
     }

@@ -48,7 +48,7 @@ pub(crate) enum AppendRefusal {
 
 pub(crate) fn append_reply(result: AppendResult<TypeConfig>) -> AppendReply {
     result.map_err(|error| match error {
-        // Without the hint, the leader finds the common prefix by a binary search.
+        // openraft's hint of where the logs diverge is not sent. Without it, the leader finds the common prefix by a binary search.
         AppendError::Conflict { log_id, hint: _ } => AppendRefusal::Conflict(log_id),
         AppendError::HigherVote(vote) => AppendRefusal::HigherVote(vote),
     })
@@ -66,7 +66,7 @@ pub(crate) fn append_result(reply: AppendReply) -> AppendResult<TypeConfig> {
 pub(crate) struct VoteRequest {
     vote: Vote,
     last_log_id: Option<LogId>,
-    /// Whether the leader has asked the candidate to take over, so that the voter does not wait for the end of its lease.
+    /// Whether the leader has asked the candidate to take over. If so, the voter does not wait for that leader's lease to expire.
     is_transfer: bool,
 }
 
@@ -78,10 +78,11 @@ impl From<raft::VoteRequest<TypeConfig>> for VoteRequest {
 }
 
 impl VoteRequest {
-    /// The request for the Raft of a voter whose current vote is `own`.
+    /// Converts this message into openraft's request, on a voter whose current vote is `own`.
     ///
-    /// openraft honours a transfer only if the request names the vote that the voter follows. The message has only a flag, so this
-    /// fills in the voter's own vote. It does not if the voter has reached the candidate's term, because the transfer is then outdated.
+    /// openraft honours a leadership transfer only if the request names the vote that the voter follows. The message has only a
+    /// flag, so this fills in `own`. If the voter has already reached the candidate's term, the transfer is outdated, and the
+    /// request names no vote.
     pub(crate) fn for_voter(self, own: Vote) -> raft::VoteRequest<TypeConfig> {
         let Self { vote, last_log_id, is_transfer } = self;
         let counts = is_transfer && own.leader_id().term < vote.leader_id().term;
@@ -165,5 +166,6 @@ impl From<TransferRefusal> for TransferLeaderError<TypeConfig> {
     }
 }
 
-/// The receiver's vote after a snapshot, or why it has failed. If the vote is later than the sender's, nothing was installed.
+/// The answer to a snapshot: the receiver's current vote, or why the transfer has failed. If that vote is later than the
+/// sender's, the snapshot was not installed.
 pub(crate) type SnapshotReply = Result<Vote, String>;

@@ -13,7 +13,7 @@ use super::{AddressBook, State};
 use crate::wire::messages::PEER_ADDRESSES_MAX_COUNT;
 
 impl AddressBook {
-    /// Records the address on the direct path to the owner of a key.
+    /// Records that the node with this key was reached at `addr` over a direct (not relayed) path.
     pub(crate) fn reached_at(&self, key: PublicKey, addr: SocketAddr) {
         let mut state = self.lock();
         let Some(node_id) = state.known.admitted(&key) else { return };

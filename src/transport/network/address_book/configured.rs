@@ -1,5 +1,5 @@
-//! Applies the setting `peers` to the address book. [`KnownNodes`](aspen_membership::known::KnownNodes) decides what its
-//! entries admit.
+//! Applies the setting `peers` to the address book. [`KnownNodes`](aspen_membership::known::KnownNodes) decides which of the
+//! listed nodes are admitted.
 
 use aspen_membership::known::{AppliedPeers, Origin, PeerList};
 use aspen_model::{Peer, PublicKey};
@@ -7,7 +7,8 @@ use aspen_model::{Peer, PublicKey};
 use super::AddressBook;
 
 impl AddressBook {
-    /// See [`KnownNodes::apply_list`](aspen_membership::known::KnownNodes::apply_list).
+    /// Applies the setting `peers`, at a start or a reload, and passes the resulting addresses to iroh. See
+    /// [`KnownNodes::apply_list`](aspen_membership::known::KnownNodes::apply_list).
     pub fn apply_list(&self, list: PeerList, origin: Origin) -> AppliedPeers {
         let mut state = self.lock();
         let applied = state.known.apply_list(list, origin);
@@ -17,7 +18,8 @@ impl AddressBook {
         }
         drop(state);
         for entry in &applied.ignored {
-            // The entry is ignored, but its key may be known under another ID, and may well be at these addresses.
+            // An ignored entry's addresses can still be useful: its key may be admitted under another ID, and that node may be
+            // at these addresses.
             self.note_unverified(&entry.peer.info.public_key, entry.peer.info.addresses.iter().copied());
         }
         self.notify();
@@ -28,7 +30,8 @@ impl AddressBook {
         self.lock().known.is_listed(key)
     }
 
-    /// See [`KnownNodes::forget_conflicting`](aspen_membership::known::KnownNodes::forget_conflicting).
+    /// Forgets the declared nodes that have the ID or the key of `peer` but not both, and returns their keys. See
+    /// [`KnownNodes::forget_conflicting`](aspen_membership::known::KnownNodes::forget_conflicting).
     pub(crate) fn forget_conflicting(&self, peer: &Peer) -> Vec<PublicKey> {
         let mut state = self.lock();
         let keys = state.known.forget_conflicting(peer);

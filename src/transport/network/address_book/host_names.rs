@@ -14,8 +14,8 @@ use crate::wire::messages::PEER_ADDRESSES_MAX_COUNT;
 /// Longest name in DNS.
 const NAME_MAX_BYTES: usize = 253;
 
-/// The most resolved addresses of one node that are dialed. The other half of the limit is left for the
-/// addresses that the node announces.
+/// The most addresses from DNS that are dialed for one node. It is half of the limit on a node's addresses, which leaves the
+/// other half for the addresses that the node announces itself.
 const RESOLVED_MAX_COUNT: usize = PEER_ADDRESSES_MAX_COUNT / 2;
 
 /// A host name and a UDP port.
@@ -79,7 +79,7 @@ impl fmt::Display for HostName {
 }
 
 impl AddressBook {
-    /// Replaces the host names of the owner of a key.
+    /// Replaces the host names of the node with this key.
     pub fn set_host_names(&self, key: PublicKey, names: &[HostName]) {
         let mut state = self.lock();
         let mut before = state.host_names.remove(&key).unwrap_or_default();
@@ -112,7 +112,7 @@ impl AddressBook {
 }
 
 impl State {
-    /// The addresses that the names of a key's owner resolved to.
+    /// Returns the addresses that the host names of the node with this key last resolved to.
     pub(super) fn resolved(&self, key: &PublicKey) -> impl Iterator<Item = &SocketAddr> + use<'_> {
         self.host_names
             .get(key)

@@ -1,8 +1,8 @@
 //! Examines the UDP path to a node that has not answered.
 //!
-//! The kernel knows its routes, and the MTUs that routers have reported. Only a probe can detect a tunnel that drops
-//! large packets without reporting it. A probe is a packet with a reserved QUIC version. noq answers such a packet at
-//! any size, and repeats its connection ID.
+//! The kernel knows its routes, and the MTUs that routers have reported. Only a probe can detect a tunnel that drops large
+//! packets without reporting it. A probe is a packet with a reserved QUIC version. noq, the QUIC library of the other node,
+//! answers such a packet whatever its size, and repeats the probe's connection ID in the answer.
 //!
 //! ```text
 //! probe    c0  1a 2a 3a 4a  01 ID  00     padding
@@ -16,17 +16,17 @@ use std::time::Duration;
 use nix::sys::socket::{getsockopt, sockopt};
 use tokio::time::timeout;
 
-/// The UDP payload of QUIC's first packet (RFC 9000, section 14.1).
+/// The UDP payload of a large probe. It is the size of QUIC's first packet (RFC 9000, section 14.1).
 const LARGE_BYTES: u16 = 1_200;
 
-/// A payload that any link carries, and that is larger than the answer.
+/// The UDP payload of a small probe. It fits through any link, and is still larger than the answer to a probe.
 const SMALL_BYTES: u16 = 128;
 
 /// The number of large probes. Each is sent between two small ones, so that random loss or a starting node is not
 /// mistaken for a small MTU.
 const LARGE_COUNT: u8 = 4;
 
-/// Time for all answers, which is enough between continents.
+/// How long to wait for the answers to all probes. It is enough even for a path between continents.
 const PROBE_TIMEOUT_MS: u64 = 500;
 
 /// What blocks a path. The variants are ordered from the most specific to the least.

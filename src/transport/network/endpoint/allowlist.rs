@@ -1,5 +1,5 @@
-//! Checks keys after the handshake: connections of keys that nobody declared end there, and those of clients that would
-//! speak as nodes.
+//! Checks the caller's key after the handshake. Rejects a connection if the key is unknown, or if it is a client's key and the
+//! protocol is only for nodes.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,8 +21,8 @@ use crate::wire::protocols::{Callers, Protocol};
 /// about more of them.
 const REJECTED_KEYS_MAX_COUNT: usize = 64;
 
-/// Time after which a refused key is logged, if it is still unknown. A node that joins calls the members, and is called by
-/// them, before all of them have heard of it.
+/// A refused key is logged only if it is still unknown after this time. Refusals are normal while a node joins: it exchanges
+/// calls with the members before all of them have heard of it.
 const JOINING_GRACE_MS: u64 = 5_000;
 
 /// The reason that is sent to a caller whose key is unknown.
@@ -33,7 +33,8 @@ pub(crate) const UNKNOWN_KEY_REASON: &str = "the key is neither a member's nor a
 pub(crate) struct AllowedKeys {
     book: AddressBook,
     access: AccessList,
-    /// The members that a recovery of this node has removed. They may use its relay, to learn that they must stop.
+    /// The keys of the members that `aspen-node recover` on this node has removed. They may still use this node's relay, so that
+    /// they can learn that they must stop.
     lost: Arc<Mutex<Vec<PublicKey>>>,
 }
 
@@ -46,7 +47,8 @@ impl AllowedKeys {
         *self.lost.lock().expect("no code panics while it holds this lock") = keys;
     }
 
-    /// Whether a key may use a protocol of nodes. Only a member may use those of the control plane.
+    /// Whether `key` may use the node-to-node protocol `alpn`. The protocols of the control plane are only for members. The
+    /// others are also for peers that an operator has declared.
     pub(crate) fn admits(&self, key: &PublicKey, alpn: &[u8]) -> bool {
         match Protocol::accepted(alpn).callers {
             Callers::Members => self.book.is_members(key),
@@ -54,7 +56,7 @@ impl AllowedKeys {
         }
     }
 
-    /// Whether a key may use anything at all.
+    /// Whether `key` is known in any role: as an admitted node, as a client, or as a member that a recovery has removed.
     pub(crate) fn knows(&self, key: &PublicKey) -> bool {
         self.book.admitted(key).is_some()
             || self.access.client_with_key(key).is_some()
@@ -120,8 +122,10 @@ impl HandshakeCheck {
         Self { allowed_keys, log, unknown_count, metadata }
     }
 
-    /// Explains why an unknown key may call a node that is alone in its cluster. A new node calls once, and waits
-    /// until it is added. The members of a cluster that this node has forgotten do not stop calling.
+    /// Returns the advice to log when an unknown key calls this node while it is the only member of its cluster.
+    ///
+    /// The advice depends on whether the key has called before. A new node calls once, and then waits until it is added. A key
+    /// that keeps calling may belong to a member of a cluster that this node has forgotten.
     fn what_it_may_mean(&self, call: Call) -> String {
         let to_add = "a new node becomes a member with `aspen member add-learner TICKET`, or by itself with a join ticket (`aspen ticket new`)";
         if call == Call::First {
@@ -136,9 +140,9 @@ impl HandshakeCheck {
 
 impl EndpointHooks for HandshakeCheck {
     async fn after_handshake(&self, connection: &Connection) -> AfterHandshakeOutcome {
-        // If this node is the caller, the handshake has already checked the callee's key.
-        // A node without an ID rejects callers by itself, because a member that is refused here
-        // suspects its own removal.
+        // Accept in two cases. If this node is the caller, the handshake has already checked the callee's key. If this node has
+        // no ID yet, it rejects callers elsewhere, because a member that is refused here would suspect that it was removed from
+        // the cluster.
         if connection.side() == Side::Client || !self.metadata.is_named() {
             return AfterHandshakeOutcome::Accept;
         }
@@ -153,7 +157,8 @@ impl EndpointHooks for HandshakeCheck {
             return AfterHandshakeOutcome::Accept;
         }
         if self.allowed_keys.book.admitted(&key).is_some() {
-            // A declared peer calls again once this node's log shows that it is a member.
+            // The caller is a declared peer, but this protocol is only for members. The peer calls again once this node's log
+            // shows that it is a member.
             return refuse(reason(connection.alpn()));
         }
         self.allowed_keys.book.have_members_asked();

@@ -1,13 +1,14 @@
-//! Chooses the addresses that this node announces in hellos, tickets and mDNS. From there they also reach the
-//! membership.
+//! Chooses the addresses that this node announces in hellos, tickets and mDNS. From there they also reach the membership.
 //!
-//! A machine that runs containers has hundreds of addresses, of which perhaps one is reachable from outside. So only
-//! the addresses of the best [`Kind`] are announced. An address of another kind is added if members use it or the
-//! operator names its interface, unless it is floating.
+//! A machine that runs containers has hundreds of addresses, of which perhaps one is reachable from outside. So each address is
+//! classified by [`Kind`], and only those of the kind that is most likely to be reachable are announced. An address of another
+//! kind is added if members use it or the operator names its interface. That never applies to a floating address, such as a
+//! virtual IP, which may move to another machine or go away.
 //!
 //! # Invariants
 //! - At most [`PEER_ADDRESSES_MAX_COUNT`] are announced. Other nodes refuse a ticket with more.
-//! - If all addresses fit within the limit, they are not ranked, so a change of the path in use causes no new hello.
+//! - If all addresses fit within the limit, their order does not depend on which of them members use. So a change of the path in
+//!   use does not change the announcement, and causes no new hello.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};

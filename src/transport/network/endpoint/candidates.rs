@@ -1,10 +1,11 @@
-//! The addresses of this machine that iroh offers for hole punching.
+//! Chooses the candidates: the addresses of this machine that iroh offers to peers for hole punching.
 //!
-//! Every peer probes every candidate: after each new connection, and once a minute if it is far away. So unused
-//! private addresses are offered only while a connection lacks a direct path.
+//! Candidates cost traffic, because every peer probes all of them after each new connection, and a distant peer also once a
+//! minute. So private addresses that no connection uses are offered only while some connection lacks a direct path.
 //!
 //! # Invariants
-//! No private address is offered in advance. iroh sends the candidates with the handshake, before they can be withdrawn.
+//! No private address is offered before a connection needs it, because iroh sends the current candidates with the handshake,
+//! before they can be withdrawn.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -71,7 +72,8 @@ pub(super) fn choose(
     if used.is_empty() || !public.is_empty() || !external.is_empty() {
         return public;
     }
-    // Without any candidate, iroh would try to punch ten times a second.
+    // No public address is available, so offer private ones. Without any candidate, iroh would attempt hole punching ten times a
+    // second.
     let working: BTreeSet<_> = all.iter().copied().filter(|addr| used.contains(&Some(addr.ip()))).collect();
     if working.is_empty() { all.clone() } else { working }
 }

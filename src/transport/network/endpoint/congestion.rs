@@ -1,9 +1,10 @@
-//! Congestion control. A path within one network uses CUBIC. A path between sites uses BBR, adapted so that it does not
-//! mistake random packet loss for congestion.
+//! Congestion control. A path within one network uses CUBIC. A path between sites uses BBR, adapted so that it does not mistake
+//! random packet loss for congestion.
 //!
-//! Both of noq's controllers slow down after single lost packets, so a link with 0.5 % loss carries a fraction of its
-//! rate. BBR needs no loss to find the rate, so losses are passed to it only once the loss rate is high. Within one
-//! network BBR is slower than CUBIC, because it nearly stops for 200 ms every few seconds to measure the round trip.
+//! In noq, the QUIC library, both CUBIC and BBR slow down after single lost packets, so a link with 0.5 % loss carries a
+//! fraction of its rate. BBR does not need losses to find a link's rate, so this module hides them from BBR unless the loss rate
+//! is high. Within one network BBR is slower than CUBIC, because it nearly stops for 200 ms every few seconds to measure the
+//! round trip.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -22,13 +23,16 @@ const CONGESTED_LOSS_RATE: f64 = 0.02;
 /// packets in a row exceed `CONGESTED_LOSS_RATE`.
 const PACKET_WEIGHT: f64 = 1.0 / 512.0;
 
-/// The lowest pacing rate. After a loss on an idle path, BBR mistakes the little traffic of that path for the link's
-/// rate, and would delay a vote by a round trip. On a slower link, the congestion window still limits the traffic.
+/// The lowest rate at which packets are paced. After a packet loss on a nearly idle path, BBR mistakes the path's low traffic
+/// for the link's rate. Pacing at that rate would delay a Raft vote by a round trip. On a link that is slower than this minimum,
+/// the congestion window still limits the traffic.
 const PACING_MIN_BYTES_PER_S: u64 = 250_000;
 
-/// The pacing rate, as a percentage of the rate that BBR asks for. noq's pacer accumulates credit for only 2 ms of
-/// sending, so a busy thread sends less than it may, and BBR would mistake that for the link's rate. The congestion
-/// window keeps the link's queue near one round trip.
+/// The pacing rate, as a percentage of the rate that BBR asks for.
+///
+/// It is above 100 because noq's pacer saves up at most 2 ms of unused sending time. A busy thread therefore sends less than it
+/// may, and BBR would mistake that for the link's rate. Despite the faster pacing, the congestion window keeps the link's queue
+/// near one round trip.
 const PACING_PERCENT: u64 = 150;
 
 /// Makes the controller of each path.
@@ -41,8 +45,8 @@ impl ControllerFactory for ByDistance {
     }
 }
 
-/// The congestion controller of one path. It begins with BBR, which must have seen every packet. CUBIC can take over at
-/// any time, and does so once the path proves to be local.
+/// The congestion controller of one path. It begins with BBR, because BBR works only if it has seen every packet. CUBIC can take
+/// over at any time, and does so once a short round trip shows that the path is within one network.
 #[derive(Debug)]
 struct PathController {
     inner: Box<dyn Controller>,
@@ -69,7 +73,8 @@ impl PathController {
     }
 }
 
-// A callback that noq adds has a default that does nothing, so it would never reach the inner controller.
+// The lint requires every method of the trait. If a new version of noq adds a callback, its default would do nothing, and the
+// call would never reach the inner controller.
 #[deny(clippy::missing_trait_methods)]
 impl Controller for PathController {
     fn on_ack(
@@ -120,8 +125,8 @@ impl Controller for PathController {
 
     fn on_end_acks(&mut self, now: Instant, in_flight: u64, app_limited: bool, largest_pn: Option<u64>) {
         self.inner.on_end_acks(now, in_flight, app_limited, largest_pn);
-        // A single call ends BBR's last application-limited phase without beginning the next one. BBR would then
-        // mistake the heartbeats of an idle path for the link's capacity, so it is called a second time.
+        // Call `on_end_acks` a second time. The first call ends BBR's previous application-limited phase, but does not begin a
+        // new one. Outside such a phase, BBR would mistake the heartbeats of an idle path for the link's capacity.
         if app_limited && !self.is_local {
             self.inner.on_end_acks(now, in_flight, app_limited, largest_pn);
         }

@@ -1,7 +1,7 @@
-//! Decides what netwatch, iroh's network monitor, learns of this machine's interfaces and routes (ADR 0060).
+//! Controls what netwatch, iroh's network monitor, learns of this machine's interfaces and routes (ADR 0060).
 //!
-//! iroh offers its peers every address that netwatch finds, and netwatch searches the routes after each change. Neither
-//! has a setting for that.
+//! By default, iroh offers its peers every address that netwatch finds, and netwatch scans the routes after each change. Neither
+//! behavior can be turned off by a setting.
 
 use std::mem::ManuallyDrop;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -32,10 +32,10 @@ const UNSUBSCRIBE_PAUSES_MS: [u64; 5] = [0, 10, 100, 1_000, 10_000];
 /// process.
 static IS_HIDDEN: AtomicBool = AtomicBool::new(false);
 
-/// Hides the interfaces from the endpoints of a node, so that iroh knows only the addresses that it is given.
+/// Hides the machine's interfaces from iroh in a node's process, so that iroh knows only the addresses that it is given.
 ///
-/// A node that learns its public address from its relay shows iroh its best addresses instead, because iroh asks the
-/// relay only if it has found an interface.
+/// The exception is a node that learns its public address from its relay. iroh asks the relay for that address only if it has
+/// found an interface. So such a node lets iroh see the addresses that `best` selects.
 pub fn configure_node(relay: &Relay, networks: Networks) {
     interfaces::subscribe();
     let is_hidden = match relay {
@@ -47,7 +47,7 @@ pub fn configure_node(relay: &Relay, networks: Networks) {
     show_only(move || if is_hidden { Vec::new() } else { best(&interfaces::current(), &networks) });
 }
 
-/// Shows the best addresses to the endpoints of a client.
+/// Configures netwatch for a client's process: iroh sees only the addresses that `best` selects.
 pub(crate) fn configure_client() {
     show_only(|| best(&interfaces::list(), &Networks::default()));
 }
@@ -57,7 +57,8 @@ pub(crate) fn sees_interfaces() -> bool {
     !IS_HIDDEN.load(Ordering::Relaxed)
 }
 
-/// The addresses that a node would announce, those of the default routes, and loopback for a machine without either.
+/// Selects the addresses that iroh may see: those that a node would announce, and the source addresses of the default routes. A
+/// machine that has neither gets loopback.
 fn best(addresses: &[Address], networks: &Networks) -> Vec<Interface> {
     let wildcards = [(Ipv4Addr::UNSPECIFIED, 0).into(), (Ipv6Addr::UNSPECIFIED, 0).into()];
     let announced = announced::choose(&wildcards, addresses, networks, &Seen::default());

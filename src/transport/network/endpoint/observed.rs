@@ -1,10 +1,10 @@
-//! The addresses under which members see this endpoint. Behind NAT these are addresses of the router, which the node
-//! cannot discover by itself.
+//! The addresses under which members see this endpoint. Behind NAT these are addresses of the router, which the node cannot
+//! discover by itself.
 //!
 //! iroh offers them to its peers as candidates for hole punching.
 //!
 //! # Invariants
-//! - Each member has one report, which its next one replaces.
+//! - Only the latest address that each member has reported is kept.
 //! - At most `OBSERVED_MAX_COUNT` addresses are advertised. The choice does not depend on the order of the reports, so a
 //!   repeated report changes nothing.
 
@@ -26,7 +26,8 @@ use crate::wire::messages::PEER_ADDRESSES_MAX_COUNT;
 /// each member a different address, which no other member can use.
 const OBSERVED_MAX_COUNT: usize = 4;
 
-/// The most reported addresses of this machine that are remembered. This many always fit in an announcement.
+/// The most addresses of this machine's own interfaces that are remembered from members' reports. This many always fit into the
+/// node's announced addresses, together with the addresses of NAT routers.
 const LOCAL_MAX_COUNT: usize = PEER_ADDRESSES_MAX_COUNT - OBSERVED_MAX_COUNT;
 
 /// The addresses under which members see this endpoint.
@@ -63,8 +64,8 @@ impl ObservedAddresses {
         self.seen.subscribe()
     }
 
-    /// Records that a member sees this endpoint at `addr`. If the address is new, the reports of members for which
-    /// `is_current` is false are dropped, because those members cannot correct them.
+    /// Records that the member `by` sees this endpoint at `addr`. If no member has reported that address before, also drops the
+    /// earlier reports of members for which `is_current` is false, because those members cannot update their reports.
     pub(crate) fn note(&self, by: NodeId, addr: SocketAddr, is_current: impl Fn(NodeId) -> bool) {
         let mut reports = self.reports.lock().expect("no code panics while it holds this lock");
         let mut seen = self.seen.borrow().clone();
@@ -110,8 +111,8 @@ async fn advertise(endpoint: Endpoint, mut changes: watch::Receiver<Seen>) {
     }
 }
 
-/// The peer's address on the selected path, and the datagrams received on that path. Returns `None` if the path is
-/// relayed, or if the address means nothing to a third machine.
+/// Returns the peer's address on the connection's selected path, and the number of datagrams received on that path. Returns
+/// `None` if the path is relayed, or if the address is loopback or IPv6 link-local, and so useless to a third machine.
 pub(crate) fn observe(connection: &Connection) -> Option<(SocketAddr, u64)> {
     let paths = connection.paths();
     let path = paths.iter().find(|path| path.is_selected())?;

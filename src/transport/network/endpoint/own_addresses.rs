@@ -21,7 +21,7 @@ use crate::network::interfaces::networks::{Networks, Rules};
 use crate::network::interfaces::{self, Address, Kind, is_private};
 use crate::wire::messages::DIAL_AGAIN;
 
-/// Pause between two checks of the connections' paths. It adds to the time that a connection stays on a relay.
+/// Pause between two checks of which connections lack a direct path. A longer pause keeps such a connection on a relay for longer.
 const CHECK_INTERVAL_MS: u64 = 1_000;
 
 /// The shortest pause between two updates, which limits the work that a flood of connections causes.
@@ -76,7 +76,8 @@ struct OwnAddresses {
     addresses: Arc<[Address]>,
     announced: watch::Sender<Vec<SocketAddr>>,
     offered: BTreeSet<SocketAddr>,
-    /// The rules that the sockets' filters last got, and iroh's count of network changes at that time.
+    /// The network rules that were last installed in the sockets' packet filters, and iroh's count of network changes at that
+    /// time. The filters are installed again if either changes.
     filtered: (Rules, u64),
 }
 
@@ -136,8 +137,8 @@ impl OwnAddresses {
         if self.iroh_sees_interfaces {
             return;
         }
-        // A firewall admits replies only to the address that the probes are sent from, so that address is
-        // offered even if it is temporary.
+        // Also offer the source addresses of the default routes, even temporary ones. Probes for hole punching are sent from
+        // such an address, and a firewall admits replies only to the address that the probes came from.
         let sources = self.addresses.iter().filter(|own| own.is_default && rules.permits(own.net.addr()));
         let sources = sources.filter_map(|own| announced::on_wildcard(&self.bound, own.net.addr()));
         let all = announced.iter().copied().chain(sources).filter(|addr| !external.contains(addr)).collect();
@@ -152,7 +153,8 @@ impl OwnAddresses {
     }
 
     async fn filter(&mut self, rules: &Rules) {
-        // iroh may replace its sockets at each network change that it notices.
+        // At each network change that it notices, iroh may replace its sockets with new ones that have no filter. So a change in
+        // its count of them also requires new filters.
         let wanted = (rules.clone(), self.endpoint.metrics().socket.actor_link_change.get());
         if self.networks == Networks::default() || self.filtered == wanted {
             return;

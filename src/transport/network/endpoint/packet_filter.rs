@@ -13,7 +13,7 @@ use socket2::{SockFilter, Type};
 use crate::network::interfaces::networks::Rules;
 use crate::network::open_sockets;
 
-/// A filter returns the number of bytes to keep.
+/// The return value of a socket filter is the number of the packet's bytes to keep, so zero drops the packet.
 const DROP: u32 = 0;
 const KEEP: u32 = u32::MAX;
 
@@ -31,7 +31,7 @@ pub(super) fn attach(rules: &Rules, bound: SocketAddr) -> io::Result<()> {
 }
 
 fn compile(rules: &Rules, bound: SocketAddr) -> Vec<SockFilter> {
-    // Offsets in the IP header.
+    // The offsets of the source and destination addresses in the IP header.
     let (source, destination) = if bound.is_ipv4() { (12, 16) } else { (8, 24) };
     let denied = rules.denied.iter().flat_map(|net| [(net, source, DROP), (net, destination, DROP)]);
     let allowed = rules.allowed.iter().flatten().map(|net| (net, destination, KEEP));

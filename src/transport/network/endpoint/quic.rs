@@ -16,30 +16,34 @@ pub(crate) const WIRE_STREAMS_MAX_COUNT: u32 = 1_024;
 /// eight busy streams.
 const WIRE_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 
-/// The most unread bytes on one stream. It allows 100 Mbit/s for two round trips of 80 ms, which is the time to repair
-/// a lost packet. It must stay below 2,048 packets of the smallest size, because noq closes a connection whose stream
-/// has more than 1,024 gaps.
+/// The most unread bytes on one stream. That is enough to keep sending at 100 Mbit/s while a lost packet is repaired, which
+/// takes two round trips of 80 ms.
+///
+/// It must stay below the size of 2,048 of the smallest packets. If every second one of those is lost, the stream has 1,024
+/// gaps, and noq closes a connection whose stream has more.
 const WIRE_STREAM_WINDOW_BYTES: u32 = 2_000_000;
 
-/// The most paths of one connection. A connection needs few, but permanently loses some path IDs
-/// (`connection/worn_out.rs`).
+/// The most paths of one connection. A connection uses only a few at a time, but noq never frees the IDs of some failed paths,
+/// so spare ones are needed (`connection/worn_out.rs`).
 pub(crate) const PATHS_MAX_COUNT: u32 = 16;
 
-/// Pings within one path timeout. The timeout starts at the first unanswered packet, so the wait for the next ping adds
-/// to the time before a connection changes to another path.
+/// The number of keep-alive pings within one path timeout. That timeout starts only at the first unanswered packet. So the rarer
+/// the pings, the longer a connection takes to notice a dead path and change to another.
 const PINGS_PER_PATH_TIMEOUT: u32 = 4;
 
-/// How much later than the caller the callee pings. It covers a round trip within one network, and a late timer.
+/// How much later than the dialing side the accepting side sends its keep-alive ping, so that one ping serves both. The delay
+/// covers a round trip within one network, and a timer that fires late.
 const PING_DELAY_MS: u64 = 50;
 
-/// Time between QUIC's own pings on a connection that `connection/keep_alive.rs` watches. iroh allows no more.
+/// Time between QUIC's own pings on a connection for which `connection/keep_alive.rs` sends the keep-alives. It is the longest
+/// interval that iroh allows.
 const RARE_PING_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The buffer for received datagrams. It is small, because the only datagrams are pings, which nothing reads.
 const DATAGRAM_BUFFER_BYTES: usize = 256;
 
-/// Streams that a caller may open before it is admitted. One carries its hello or its ticket. The second reveals a
-/// caller that did not wait for the answer.
+/// The most streams that a caller may open before it is admitted. One stream carries its hello or its ticket. A second one is
+/// allowed so that the node can detect a caller that did not wait for the answer.
 pub(crate) const WIRE_UNKNOWN_STREAMS_MAX_COUNT: u32 = 2;
 
 /// Unread bytes that a caller may have sent before it is admitted. Its hello has a few hundred.
@@ -71,16 +75,16 @@ fn dialing(timeouts: &LinkTimeouts) -> QuicTransportConfigBuilder {
 }
 
 fn accepting(timeouts: &LinkTimeouts, relay: &Relay) -> QuicTransportConfigBuilder {
-    // QUIC uses the shorter of the two sides' idle timeouts. This side offers a long one, so that a calling node keeps
-    // its own, and a client gets time to change its network.
+    // QUIC uses the shorter of the two sides' idle timeouts. The accepting side offers a long one, so that a calling node's own
+    // timeout applies, and a client has time to move to another network.
     quic_builder(&LinkTimeouts { idle: LinkTimeouts::wan().idle, ..*timeouts })
         .default_path_keep_alive_interval(timeouts.path_idle / PINGS_PER_PATH_TIMEOUT + ping_delay(relay))
         .max_concurrent_bidi_streams(VarInt::from_u32(WIRE_UNKNOWN_STREAMS_MAX_COUNT))
         .receive_window(VarInt::from_u32(WIRE_UNKNOWN_WINDOW_BYTES))
 }
 
-/// Makes QUIC ping rarely if the node has no relay. A connection then has no other path to change to, and QUIC's timers
-/// are only a fallback for `connection/keep_alive.rs`.
+/// Makes QUIC's own pings rare if the node has no relay. A connection then has no other path to change to.
+/// `connection/keep_alive.rs` detects dead connections instead, and QUIC's timers are only a fallback.
 fn with_rare_pings(
     builder: QuicTransportConfigBuilder,
     relay: &Relay,
@@ -104,7 +108,8 @@ pub(crate) fn let_loose(connection: &Connection) {
     connection.set_max_concurrent_bi_streams(VarInt::from_u32(WIRE_STREAMS_MAX_COUNT));
 }
 
-// noq can panic when it asks for another acknowledgement frequency, so `clippy.toml` forbids that setting.
+// noq can panic when it asks the peer to change its acknowledgement frequency. So `clippy.toml` forbids the method that enables
+// such requests, and this attribute enforces that here.
 #[deny(clippy::disallowed_methods)]
 pub(crate) fn quic_builder(timeouts: &LinkTimeouts) -> QuicTransportConfigBuilder {
     let idle = timeouts.idle.try_into().expect("the idle timeout is some seconds");
@@ -121,12 +126,14 @@ pub(crate) fn quic_builder(timeouts: &LinkTimeouts) -> QuicTransportConfigBuilde
         .max_concurrent_uni_streams(VarInt::from_u32(0))
 }
 
-/// How much later than its caller a node pings. The caller's ping and its acknowledgement serve both sides, and on one
-/// network both would otherwise ping at the same moment.
+/// How much later than the dialing side the accepting side sends its keep-alive ping. The dialer's ping and its acknowledgement
+/// show both sides that the path works, so a second ping is needless. Without the delay, two nodes on one network would ping at
+/// the same moment.
 fn ping_delay(relay: &Relay) -> Duration {
     match relay {
         Relay::Disabled => Duration::from_millis(PING_DELAY_MS),
-        // Acknowledgements take the direct path even if it is dead, so the caller needs this side's pings over the relay.
+        // With a relay, both sides must ping. Acknowledgements take the direct path even if it is dead, so the dialing side
+        // depends on this side's own pings, which arrive over the relay.
         Relay::N0 | Relay::Url(_) => Duration::ZERO,
     }
 }

@@ -21,7 +21,7 @@ use crate::network::outbound::Outbound;
 pub enum Relay {
     /// No relay. The node connects only to its peers.
     Disabled,
-    /// The public relays of n0, with n0's address lookup.
+    /// The public relays and the address lookup of n0, the company that makes iroh.
     N0,
     /// A relay that the operator runs.
     Url(RelayUrl),
@@ -77,18 +77,18 @@ pub enum Paths {
 /// How an endpoint reaches others.
 #[derive(Clone, Debug)]
 pub struct Reach {
-    /// Where to listen for UDP. Either wildcard means both IP versions.
+    /// The address on which to listen for UDP. Both `0.0.0.0` and `[::]` mean IPv4 and IPv6 together.
     pub bind_addr: SocketAddr,
     /// Which relays to use.
     pub relay: Relay,
     /// Which kinds of paths to use.
     pub paths: Paths,
-    /// The pass that this node presents to the cluster's relays while they do not know its key yet.
+    /// A proof that this node holds a join ticket. The node presents it to the cluster's relays while they do not know its key yet.
     pub pass: Option<RelayPass>,
 }
 
 impl Reach {
-    /// Without a relay.
+    /// Returns the settings for an endpoint that listens on `bind_addr` and uses no relay.
     #[cfg(test)]
     pub fn direct(bind_addr: SocketAddr) -> Self {
         Self { bind_addr, relay: Relay::Disabled, paths: Paths::All, pass: None }

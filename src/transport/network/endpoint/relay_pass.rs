@@ -1,4 +1,4 @@
-//! The pass with which a node that holds a join ticket is admitted by a relay that does not know its key yet.
+//! The relay pass: a proof that a node holds a join ticket. A relay accepts it from a joining node whose key it does not know yet.
 
 use aspen_model::{PublicKey, SecretHash};
 use data_encoding::HEXLOWER;
@@ -17,7 +17,7 @@ const DOMAIN: &[u8] = b"aspen relay pass 1";
 pub struct RelayPass(String);
 
 impl RelayPass {
-    /// The pass of the owner of a key.
+    /// Derives the pass with which the node that has `key` proves that it holds `ticket`.
     pub fn of(ticket: &JoinTicket, key: &PublicKey) -> Self {
         Self::new(&ticket.secret.hash(), key)
     }

@@ -19,7 +19,7 @@ const CONTAINER_PREFIXES: [&str; 15] = [
     "ovn-k8s-", "podman", "tunl0", "virbr", "weave",
 ];
 
-/// What an address is for. Earlier ones are more likely to lead to this machine.
+/// What an address is used for. An address of an earlier variant is more likely to reach this machine from outside.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
     Own,
@@ -39,7 +39,8 @@ pub(super) fn classify(links: &BTreeMap<u32, Link>, defaults: &[Option<IpAddr>])
     for port in links.values() {
         let leads_to_guest = matches!(port.driver, Some(InfoKind::Veth | InfoKind::Tun | InfoKind::Dummy));
         if let Some(bridge) = port.controller {
-            // Within a container, the uplink is a veth too.
+            // A veth usually leads to a guest. But if this node runs in a container, its uplink is a veth too, with a name such
+            // as `eth0`.
             *has_uplink.entry(bridge).or_default() |= !leads_to_guest || port.name.starts_with("eth");
         }
     }

@@ -35,7 +35,7 @@ impl FromStr for Network {
             return Ok(Self::Subnet(net.trunc()));
         }
         let name = s.strip_suffix('*').unwrap_or(s);
-        // Without a letter, it is a mistyped address.
+        // Text without a letter is a mistyped address, not the name of an interface.
         let is_name = name.len() < libc::IFNAMSIZ
             && name.contains(char::is_alphabetic)
             && name.chars().all(|c| c.is_alphanumeric() || "-_.".contains(c));
@@ -79,9 +79,11 @@ impl Networks {
         Rules { allowed: (!self.allow.is_empty()).then(|| resolve(&self.allow)), denied: resolve(&self.deny) }
     }
 
-    /// Removes the addresses of another node that sockets at `bound` must not dial.
+    /// Removes from `info` those addresses of another node that this node must not dial. `bound` has the addresses of this
+    /// node's own sockets.
     pub fn restrict(&self, info: &mut NodeInfo, bound: &[SocketAddr]) {
-        // Two sites may use the same private address, and this node would answer the call itself.
+        // Skip addresses at which this node itself listens. A node at another site may have the same private address, but
+        // dialing it would reach this node.
         let is_wildcard_port = |port| bound.iter().any(|own| own.ip().is_unspecified() && own.port() == port);
         info.addresses.retain(|addr| !(is_wildcard_port(addr.port()) && interfaces::has(addr.ip())));
         if *self != Self::default() {
@@ -98,7 +100,7 @@ impl Networks {
     }
 }
 
-/// [`Networks`], with the present addresses in place of each interface.
+/// The allowed and denied [`Networks`], with each interface name resolved to that interface's current addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Rules {
     pub(crate) allowed: Option<Vec<IpNet>>,

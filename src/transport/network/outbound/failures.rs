@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::network::cause::Cause;
 
-/// Time for which a failure counts. iroh retries an unreachable relay at least twice in this time.
+/// Time for which a recorded failure is still reported. iroh retries an unreachable relay at least twice in this time.
 const FAILURE_KEPT_MS: u64 = 60_000;
 
 /// Results that are kept: a few for each relay and each member. The oldest is dropped first.
@@ -32,7 +32,7 @@ pub(crate) enum Step {
 
 type Results = BTreeMap<(String, Step), (Instant, Option<Cause>)>;
 
-/// Clones share the results.
+/// The last result of each connection step, for each host. Clones share the results.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Failures(Arc<Mutex<Results>>);
 
@@ -70,7 +70,7 @@ impl Failures {
 
     fn select(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<Cause> {
         let results = self.lock();
-        // A proxy resolves names itself, so this machine need not know them.
+        // A failed name lookup is not reported for a host that is reached through a proxy, because the proxy resolves the name itself.
         let is_proxied = |host: &str| {
             results.keys().any(|(other, step)| other == host && matches!(step, Step::Proxy { .. }))
         };

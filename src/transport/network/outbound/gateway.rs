@@ -32,10 +32,10 @@ use url::Url;
 
 use super::upstream::Upstream;
 
-/// The most connections that are not tunnels yet. iroh opens a few for each relay, and further ones wait.
+/// The most accepted connections whose tunnel is not established yet. Further connections wait. iroh opens a few for each relay.
 const ARRIVALS_MAX_COUNT: usize = 64;
 
-/// Time for a connection to become a tunnel. iroh waits no longer either.
+/// Time for an accepted connection to establish its tunnel. iroh itself waits no longer than this.
 const ARRIVAL_TIMEOUT_MS: u64 = 10_000;
 
 /// Pause after a failure to accept, such as for a lack of descriptors.

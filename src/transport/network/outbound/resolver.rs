@@ -19,11 +19,11 @@ use crate::network::cause::Cause;
 
 type Lookup = Shared<BoxFuture<'static, Result<Vec<IpAddr>, String>>>;
 
-/// Clones share their lookups.
+/// A DNS resolver for iroh that asks the operating system. Clones share the lookups in progress.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SystemResolver {
-    /// The lookups in progress. Each stays until a caller has seen its result, so a slow lookup costs only one thread,
-    /// and its result serves the next attempt.
+    /// The lookups in progress, by host name. Each stays here until a caller has seen its result. So a slow lookup takes only
+    /// one thread however often it is retried, and a later attempt gets its result.
     running: Arc<Mutex<HashMap<String, Lookup>>>,
     failures: Failures,
 }
@@ -106,7 +106,8 @@ impl Resolver for SystemResolver {
         self.select(host, |ip| if let IpAddr::V6(ip) = ip { Some(ip) } else { None })
     }
 
-    /// Only the address lookup of `n0` needs these records, which `getaddrinfo` does not return.
+    /// Looks up TXT records, which `getaddrinfo` does not return. Only the lookup of node addresses through n0's service (`n0`)
+    /// needs them.
     fn lookup_txt(&self, host: String) -> BoxFuture<'static, Result<BoxIter<TxtRecordData>, DnsError>> {
         Box::pin(async move {
             let resolver = DnsResolver::builder().with_system_defaults().disable_fallback().build();

@@ -27,7 +27,8 @@ impl SystemTrust {
         Arc::new(Self { verifier: OnceLock::new(), failures })
     }
 
-    /// Reads the CAs now, because a handshake would read them on a thread that serves probes.
+    /// Reads the CAs now, on a thread that may block. Otherwise the first TLS handshake would read them, and block a thread that
+    /// also serves health probes.
     pub(super) async fn load(self: &Arc<Self>) -> io::Result<()> {
         let trust = self.clone();
         Ok(tokio::task::spawn_blocking(move || _ = trust.verifier()).await?)
@@ -40,7 +41,7 @@ impl SystemTrust {
 
     pub(super) fn client_config(self: &Arc<Self>) -> ClientConfig {
         let mut config = self.for_iroh().client_config(provider()).expect("the verifier exists already");
-        // A resumed session would outlive the expiry of the server's certificate.
+        // Never resume a TLS session, because a resumed session would still work after the server's certificate has expired.
         config.resumption = Resumption::disabled();
         config
     }

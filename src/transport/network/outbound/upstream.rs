@@ -89,8 +89,8 @@ impl Upstream {
                     }
                     Err(error) => {
                         of_direct = error.to_string();
-                        // Try the direct connection again, so that a proxy that hangs does not hide a relay
-                        // that starts meanwhile.
+                        // While the proxy has not answered, keep retrying the direct connection. Otherwise a proxy that hangs
+                        // would keep this node from reaching a relay that starts meanwhile.
                         if !proxied.is_terminated() {
                             direct = try_direct().boxed().fuse();
                         }

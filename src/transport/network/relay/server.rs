@@ -33,12 +33,12 @@ use crate::network::endpoint::relay_pass::RelayPass;
 use crate::network::relay_listener::{self, NOT_ADMITTED, RELAY_HANDSHAKE_TIMEOUT_MS, handlers};
 use crate::ticket::node::public_key;
 
-/// Pause between two checks whether connected callers are still admitted. A change of the membership causes a
-/// check at once; clients and tickets change without one.
+/// Pause between two checks whether connected callers are still admitted. A change of the membership triggers a check at once,
+/// but a change of the clients or tickets is noticed only by this periodic check.
 const RELAY_CHECK_INTERVAL_MS: u64 = 10_000;
 
-/// Time for which a revoked client or a removed member keeps its connection, because the relay may be the only path on
-/// which the members' refusals reach it. If a refusal is lost, this leaves time to ask again.
+/// Time for which a revoked client or a removed member keeps its connection to the relay. The relay may be the only path on
+/// which it can learn that the members now refuse it. If such a refusal is lost, this leaves time to ask again.
 const RELAY_GRACE_MS: u64 = 8_000;
 
 const _: () = assert!(RELAY_GRACE_MS < RELAY_CHECK_INTERVAL_MS);
@@ -92,7 +92,7 @@ struct RelayAccess {
 #[derive(Clone, Debug)]
 struct RelayClient {
     id: EndpointId,
-    /// The pass that it showed.
+    /// The relay pass that the caller presented, if any. A pass proves that the caller holds a join ticket.
     shown: Option<String>,
 }
 
@@ -110,7 +110,8 @@ impl AccessControl for RelayAccess {
             }
             return Access::Deny { reason: Some(FULL.to_owned()) };
         }
-        // The caller may have joined the cluster in a log entry that this node has not received yet.
+        // Ask the members for their membership, because the caller may have joined the cluster in a log entry that this node has
+        // not received yet.
         self.endpoint.book().have_members_asked();
         metrics::counter!("aspen_relay_rejected_total").increment(1);
         if self.endpoint.rejection_log.should_log(key) {
@@ -150,7 +151,7 @@ impl RelayAccess {
             return true;
         }
         let Some(reader) = reader else { return false };
-        // Such a machine needs the relay to apply for an ID, or to learn why it gets none.
+        // A machine that may apply for a node ID needs the relay to send its application, or to learn why it gets no ID.
         let may_apply = || {
             endpoint.book.is_listed(&key)
                 || reader

@@ -21,7 +21,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::network::relay_listener::NOT_ADMITTED;
 
-/// Messages that wait for the connection. iroh's own queues hold about as many.
+/// The most messages that may be queued for the connection to the relay. iroh's own queues hold about as many.
 const QUEUE_MAX_COUNT: usize = 256;
 
 /// Messages that are written between two flushes.
@@ -30,8 +30,8 @@ const BATCH_MAX_COUNT: usize = 32;
 /// Pause between two pings.
 const PING_INTERVAL_MS: u64 = 2_000;
 
-/// Time to connect, and time without any message after which a connection is given up. Traffic moves to another relay
-/// long before that.
+/// Timeout for connecting to the relay, and for receiving the next message on an open connection. The multiplexer moves traffic
+/// to another relay long before this expires.
 const RESPONSE_TIMEOUT_MS: u64 = 8_000;
 
 /// First pause before a new attempt. It doubles with each failure.
@@ -40,7 +40,7 @@ const RETRY_MIN_MS: u64 = 50;
 /// Longest pause before a new attempt.
 const RETRY_MAX_MS: u64 = 2_000;
 
-/// Time without a connection after which that is logged. A restart of the relay's node takes less.
+/// Time without a connection to the relay after which a warning is logged. A restart of the node that serves the relay takes less.
 const WARN_AFTER_MS: u64 = 10_000;
 
 const _: () = assert!(3 * PING_INTERVAL_MS < RESPONSE_TIMEOUT_MS);
@@ -113,7 +113,8 @@ impl LinkTask {
                     }
                     let connected_at = Instant::now();
                     let reason = self.carry(client).await;
-                    // A relay that closes each connection at once is retried like one that refuses it.
+                    // Reset the backoff only if the connection has lasted a while. Otherwise a relay that closes each connection
+                    // at once would be retried more often than one that refuses connections.
                     if connected_at.elapsed() > Duration::from_millis(RETRY_MAX_MS) {
                         pause_ms = RETRY_MIN_MS;
                     }
@@ -149,7 +150,8 @@ impl LinkTask {
         let (stream, sink) = client.split();
         let local = stream.local_addr();
         let moved = async {
-            // TCP does not notice that the machine has lost the connection's address.
+            // Poll whether this machine still has the connection's local IP address, because TCP does not notice when that
+            // address is removed.
             while !local.is_some_and(|addr| {
                 UdpSocket::bind((addr.ip(), 0))
                     .is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)

@@ -55,7 +55,7 @@ impl StandIn {
 
     /// Passes the peer's datagrams to the endpoint `to`, or drops them if the queue is full.
     pub(super) fn deliver(&self, to: EndpointId, datagrams: &Datagrams) {
-        // The loopback relay would disconnect iroh over an empty datagram.
+        // Skip empty datagrams, because the loopback relay would disconnect iroh if it had to deliver one.
         if !datagrams.contents.is_empty() {
             self.0.try_send(encode(to, datagrams)).ok();
         }

@@ -38,7 +38,7 @@ pub enum Ask {
     Apply(Box<ApplyRequest>),
 }
 
-/// An application with the machine's secrets.
+/// An application for a node ID, with the secrets of the machine that applies.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ApplyRequest {
     /// The cluster that it is meant for.
@@ -56,8 +56,8 @@ pub struct ApplyRequest {
 
 /// Asks one node. Returns `None` if it does not answer, or runs a release without this protocol.
 pub fn ask<'a>(endpoint: &'a NodeEndpoint, node: &NodeInfo, request: Ask) -> BoxFuture<'a, Option<Answer>> {
-    // The entry of a node behind NAT may have neither an address nor a relay, so this node's relay is the
-    // fallback.
+    // A node behind NAT may be listed with neither an address nor a relay. So if `node` has no relay, try to reach it through
+    // this node's relay.
     let relay_url = node.relay_url.clone().or_else(|| endpoint.own_peer().info.relay_url);
     let addr = endpoint_addr(&endpoint.dialable(&NodeInfo { relay_url, ..node.clone() }));
     Box::pin(async move {
@@ -103,7 +103,7 @@ async fn answer(
     key: PublicKey,
     request: Ask,
 ) -> Option<Answer> {
-    // A node of a cluster that a recovery has replaced does not answer, so that an empty machine finds only the
+    // Give no answer if `aspen-node recover` has replaced this node's cluster, so that a machine without data finds only the
     // recovered cluster.
     if handlers.tunnels.as_ref()?.service.replica.is_replaced() {
         return None;

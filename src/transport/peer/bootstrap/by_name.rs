@@ -21,10 +21,10 @@ use crate::network::endpoint::quic::WIRE_UNKNOWN_WINDOW_BYTES;
 use crate::ticket::join::JoinSecret;
 pub(crate) use crate::wire::protocols::NAME_REQUEST_MAX_BYTES;
 
-/// The most names in `initial_cluster`. Raft gains nothing from more voters, and each name is polled.
+/// The most host names in the setting `initial_cluster`. Raft gains nothing from more voters, and each name has to be polled.
 pub const INITIAL_CLUSTER_MAX_COUNT: usize = 15;
 
-/// Largest answer: all names with their keys.
+/// Size limit of an answer. The largest answer lists all host names, each with its node's key.
 pub(crate) const NAME_ANSWER_MAX_BYTES: u64 = 16 * 1024;
 
 const _: () = assert!(NAME_REQUEST_MAX_BYTES < WIRE_UNKNOWN_WINDOW_BYTES as u64);
@@ -47,14 +47,15 @@ pub(crate) struct Proved<T> {
 pub enum Request {
     /// Asks for the callee's [`Affiliation`].
     Affiliation {
-        /// The name that was dialed, if it leads to the callee alone. A node behind NAT learns its own name from it.
+        /// The host name that the caller dialed, if the callee is the only node at that name. This is how a node behind NAT
+        /// learns its own name.
         dialed: Option<String>,
     },
     /// Asks a member for a join ticket.
     Admit {
         /// The caller's name.
         name: String,
-        /// The keys that members have recorded under that name.
+        /// The keys that members have recorded for the caller's host name. The caller's key is to replace them.
         replaces: Vec<PublicKey>,
     },
 }

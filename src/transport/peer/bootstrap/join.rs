@@ -144,8 +144,8 @@ impl JoinServer {
                     false => tracing::info!(%key, "a new node joins with a ticket, as node {node_id}"),
                     true => tracing::info!(%key, "node {node_id} was added as a learner"),
                 }
-                // The new node may call before this node knows it as a member. It will try again, so that
-                // rejection is not logged.
+                // The new node may connect before this node knows it as a member, and is then rejected. Do not log that
+                // rejection, because the new node will try again.
                 self.endpoint.rejection_log.expect_call_of(key);
             }
             Err(error) => {

@@ -17,7 +17,7 @@ use crate::peer::connection::links::ConnectionClass;
 use crate::ticket::node::public_key;
 use crate::wire::messages::{AgreeToBootstrap, AskBootstrap, RaftRpcProtocol};
 
-/// Both sides of the static bootstrap.
+/// Makes and answers the calls by which the configured initial members bootstrap a cluster.
 #[derive(Clone)]
 pub struct StaticBootstrap {
     dialer: Dialer,
@@ -26,7 +26,8 @@ pub struct StaticBootstrap {
 }
 
 impl StaticBootstrap {
-    /// Creates both sides. A node without `founders` only answers that it takes no part in a bootstrap.
+    /// Creates this node's part in the bootstrap. `founders` are the initial members. If it is `None`, this node only answers
+    /// that it takes no part in a bootstrap.
     pub fn new(dialer: Dialer, founders: Option<Founders>) -> Self {
         Self { dialer, founders }
     }

@@ -1,5 +1,5 @@
-//! The peer port of a node that has no ID, or cannot use its own. It serves only calls by name, under the same rate limit as
-//! a running node.
+//! Serves the peer port of a node that has no node ID, or cannot use the ID that it has. It answers only callers that know its
+//! host name and the cluster secret (`by_name`), under the same rate limit as a running node.
 
 use std::net::UdpSocket;
 use std::sync::Arc;
@@ -38,14 +38,14 @@ pub fn release(endpoint: Arc<NodeEndpoint>) -> BoxFuture<'static, ()> {
             return endpoint.close().await;
         }
         let released = async {
-            // A close that is cut short never releases the socket.
+            // Let the close run to its end, because iroh never releases the socket if the close is cancelled.
             endpoint.iroh.close().await;
             drop(endpoint);
             while sockets.iter().any(|addr| UdpSocket::bind(addr).is_err()) {
                 sleep(Duration::from_millis(RELEASE_CHECK_INTERVAL_MS)).await;
             }
         };
-        // The next bind reports a port that stays taken.
+        // A timeout is ignored here. If the port is still taken, the node's next attempt to bind it reports the error.
         timeout(Duration::from_millis(RELEASE_TIMEOUT_MS), released).await.ok();
     })
 }
@@ -77,7 +77,8 @@ async fn accept(endpoint: &NodeEndpoint, names: &watch::Receiver<Option<Arc<Name
                     connection.close(VarInt::from_u32(BUSY), WAITS.as_bytes());
                     !allowed_keys.knows(&public_key(&connection.remote_id()))
                 }
-                // An address that was not validated may be spoofed.
+                // Charge a failed handshake to the rate limit only if the caller's address was validated, because it may
+                // otherwise be spoofed.
                 _ => is_proven,
             };
         if is_unwanted {

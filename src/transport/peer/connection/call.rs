@@ -1,4 +1,5 @@
-//! The one way to call a peer. irpc has no timeouts, and a lost peer just stops answering, so every call requires one.
+//! Makes a call to a peer with a timeout. All calls go through here, because irpc has no timeouts, and a lost peer just stops
+//! answering.
 //!
 //! # Invariants
 //! A request counts as not sent only if no stream was opened for it. After any other failure, the peer may have run it.

@@ -17,10 +17,12 @@ use iroh::endpoint::{Connection, Side};
 
 use super::links::{Links, PeerConnection};
 
-/// Checks in one timeout. The connections are pinged during the second half of them.
+/// The number of times that the path is checked within one timeout. The connections are pinged once half of that many checks
+/// have found no new packet.
 const CHECKS_COUNT: u32 = 6;
 
-/// The shortest timeout, in round trips, which matters on a congested link. It is about three of QUIC's probe timeouts.
+/// The lower limit of the timeout, in round trips. It takes effect on a congested link, and equals about three of QUIC's probe
+/// timeouts.
 const TIMEOUT_MIN_ROUND_TRIPS: u32 = 6;
 
 /// Returns once none of the connections has received anything over the chosen path for `timeout`.
@@ -43,7 +45,7 @@ pub(super) async fn unresponsive(timeout: Duration, connections: impl Fn() -> Ve
     }
 }
 
-/// Returns if nothing arrives over the chosen path within `timeout` from now, and otherwise never.
+/// Returns if nothing arrives over the chosen path within `timeout` from now. If anything arrives in that time, it never returns.
 pub(super) async fn dead_from_the_start(timeout: Duration, connections: impl Fn() -> Vec<Connection>) {
     let before = received(&connections());
     unresponsive(timeout, &connections).await;
@@ -58,10 +60,11 @@ fn has_grown(before: &HashMap<usize, u64>, now: &HashMap<usize, u64>) -> bool {
     now.iter().any(|(id, count)| *count > before.get(id).copied().unwrap_or(0))
 }
 
-/// Whether a node may have left the chosen path, although packets still count as received over it.
+/// Whether the chosen path to the peer with this key may be outdated, although iroh still counts packets as received over it.
 ///
-/// When a node's router gets a new address, QUIC moves the connections that this node has accepted, and iroh keeps their old
-/// address. Those that this node has dialed cannot move, so they time out or fall back to the relay.
+/// That happens if the peer's router gets a new address. QUIC moves the connections that this node has accepted to the new
+/// address, but iroh still lists them under the old one. The connections that this node has dialed cannot move, so they time out
+/// or fall back to the relay. This function looks for those two signs.
 pub(super) fn may_be_stale(links: &Links, key: PublicKey) -> bool {
     let has_left = |connection: &Connection| {
         connection.side() == Side::Client && !connection.paths().iter().any(|path| path.is_selected())
@@ -75,9 +78,10 @@ pub(super) fn ping(connection: &Connection) {
     connection.send_datagram(Bytes::new()).ok();
 }
 
-/// The time that a congested link or a slow peer needs to answer.
+/// Returns the shortest timeout that leaves a congested link or a slow peer enough time to answer, based on the round-trip times
+/// of `connections`.
 pub(super) fn least_timeout(connections: &[Connection]) -> Duration {
-    // The longest estimate counts, because only a busy connection has measured the link's queue.
+    // Use the longest round-trip time, because only a busy connection has measured the queueing delay of the link.
     let round_trips = connections.iter().filter_map(|connection| PeerConnection::of(connection, None).rtt);
     round_trips.max().unwrap_or_default() * TIMEOUT_MIN_ROUND_TRIPS
 }

@@ -21,7 +21,7 @@ use crate::wire::messages::{ALPN_ACTOR, ALPN_AGENT};
 pub enum ControlProtocol {
     /// A session of `ractor_cluster`.
     Actors,
-    /// Calls to agents, with a member that has no control actor.
+    /// The older protocol of calls to a node's agent. It is used with a member that has no control actor.
     Legacy,
 }
 

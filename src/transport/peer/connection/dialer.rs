@@ -36,8 +36,8 @@ use crate::peer::legacy;
 use crate::ticket::node::public_key;
 use crate::wire::messages::{self, DIAL_AGAIN, HelloProtocol, REFUSED, Refusal};
 
-/// Time without an answer after which the members are asked for a node's address. A dial in one network takes
-/// a few milliseconds, and a lost packet is sent again after a third of a second.
+/// Time without an answer to a dial after which this node asks the other members for the dialed node's address. A dial within
+/// one network takes a few milliseconds, and a lost packet is sent again after a third of a second.
 const DIAL_SLOW_MS: u64 = 500;
 
 /// The most attempts in one dial, which starts again whenever it learns new addresses. Without a limit, new addresses
@@ -53,7 +53,7 @@ const _: () = assert!((WIRE_CONNECT_TIMEOUT_MS as u128) < SLOW_CONNECT_TIMEOUT.a
 /// Pause before a new dial, after the old connections to the node were closed.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
 
-/// The reason with which a node that a recovery has stopped refuses connections to and from members.
+/// The reason with which this node refuses connections to and from members, once `aspen-node recover` has replaced its cluster.
 pub(crate) const STOPPED: &str =
     "the node has stopped serving, because `aspen-node recover` replaced its cluster";
 
@@ -101,7 +101,8 @@ impl Dialer {
         self.hellos.caller(key, began)
     }
 
-    /// Waits until `index` is applied, from the log or by a snapshot, then disconnects removed members.
+    /// Waits until this node has applied the log up to `index`, from entries or from a snapshot. Then disconnects the members
+    /// that were removed.
     ///
     /// # Errors
     /// If the state cannot be read.
@@ -137,8 +138,8 @@ impl Dialer {
         Callee::Dialing(Box::pin(self.connection(target, ConnectionClass::Control)))
     }
 
-    /// Sends a hello to a node on a new connection, unless the node has received this node's current addresses
-    /// meanwhile.
+    /// Announces this node's current addresses to `peer`, by sending a hello on a new connection. Does nothing if the peer has
+    /// already received them.
     pub(crate) async fn say_hello(&self, peer: &Peer) -> Result<(), LinkError> {
         let slot = self.links.slot(peer.node_id, ConnectionClass::Control).lock_owned().await;
         if self.links.is_announced(peer.info.public_key, &self.endpoint.own_peer().info) {
@@ -159,7 +160,7 @@ impl Dialer {
         let dialed = tokio::spawn(async move {
             let dialed = dialer.dial_with_timeout(target, class).await;
             Traffic::Dial.count(dialed.is_ok());
-            // A dial that this node's own stop cuts short says nothing about the other node.
+            // If this node is stopping, a failed dial says nothing about the other node, so it is not recorded.
             let is_closing = dialer.endpoint.iroh.closed().now_or_never().is_some();
             if class.is_vital() && !is_closing {
                 if dialed.is_err() && dialer.book().members().contains(&target) {
@@ -196,7 +197,8 @@ impl Dialer {
         let dialed = async {
             match self.dial(target, class).await {
                 Err(LinkError::Restarted) => {
-                    // The peer has closed these connections, but sent its notice to this node's old address.
+                    // The peer has already closed the earlier connections, but it sent the close to this node's old address.
+                    // Close them here too.
                     close(&before, DIAL_AGAIN, b"this node has changed its address");
                     // Both sides have to see the old connections closed first.
                     tokio::time::sleep(RECONNECT_PAUSE).await;
@@ -212,7 +214,7 @@ impl Dialer {
                 || key.is_some_and(|key| may_be_stale(&self.links, key))
                 || self.links.failures.lost_for(target).is_some_and(|lost| lost >= SLOW_CONNECT_TIMEOUT);
             if may_have_moved {
-                // iroh tries other addresses only when no connection is left.
+                // Close the existing connections, because iroh tries other addresses of a node only when no connection to it is left.
                 close(&before, DIAL_AGAIN, b"no answer to a new connection");
             }
             self.endpoint.book.have_members_asked();
@@ -224,7 +226,8 @@ impl Dialer {
         self.endpoint.book.lookup(target).map(|peer| peer.info.public_key)
     }
 
-    /// Runs one step of a dial, until `connections` have been unresponsive for the connect timeout.
+    /// Runs one step of a dial. Fails if `connections`, the open connections to the same node, receive nothing for the connect
+    /// timeout.
     async fn while_responsive<T>(
         &self,
         connections: impl Fn() -> Vec<Connection>,
@@ -246,7 +249,8 @@ impl Dialer {
         if let Some(reason) = guard.reason().filter(|_| guard.stage().is_excluded()) {
             return Err(LinkError::Excluded(reason));
         }
-        // A handshake has no statistics, so the other connections show whether the node responds.
+        // A connection has no packet statistics during its handshake, so the other connections to the node must show whether it
+        // responds.
         let others = || {
             let key = self.key_of(target).filter(|key| !may_be_stale(&self.links, *key));
             key.map(|key| self.links.connections_of(key)).unwrap_or_default()
@@ -313,7 +317,8 @@ impl Dialer {
         let own = self.node_id();
         let reason = refusal.to_string();
         match *refusal {
-            // This refusal names no cluster, so it proves nothing about this node's data directory if that has a log.
+            // The peer knows this node by another data directory. But its refusal names no cluster, so it proves nothing against
+            // a directory that has a log. Record the peer as unfit, not this node.
             Refusal::OtherIncarnation { node_id }
                 if node_id == own && self.hellos.storage.log.last().is_some() =>
             {
@@ -332,8 +337,9 @@ impl Dialer {
                 self.refused(target, reason, true)
             }
             Refusal::NotYou { .. } => {
-                // The peer may have been down while this machine got a new ID. Recording the rejection makes this node
-                // show its vouchers, which prove the new ID.
+                // The peer knows this node's key under another node ID, perhaps because it was down while this machine got a new
+                // ID. Recording the rejection makes this node send its vouchers: signed statements of other members that prove
+                // the new ID.
                 self.links.note_rejected_by(target);
                 self.refused(target, reason, false)
             }
@@ -384,7 +390,7 @@ impl Dialer {
             {
                 return Err(LinkError::Renumbered);
             }
-            // All addresses are passed, because iroh asks its lookup only about nodes that it does not know at all.
+            // Give iroh all known addresses, because it queries its own address lookup only for nodes that it does not know at all.
             let addr = self.endpoint.addr_of(&peer.info).ok_or(LinkError::Unknown)?;
             attempts += 1;
             let connections = || self.links.connections_of(key);
@@ -398,7 +404,7 @@ impl Dialer {
                 () = dead_from_the_start(self.endpoint.timeouts.keep_alive * 3 / 2, connections), if has_chosen_path => {
                     path_given_up = true;
                     self.links.close_all_of(key, b"the selected path is unresponsive");
-                    // iroh has to see them closed before it tries other addresses.
+                    // iroh tries other addresses only after it has seen all connections to the node closed.
                     tokio::time::sleep(RECONNECT_PAUSE).await;
                 }
             }
@@ -406,7 +412,8 @@ impl Dialer {
     }
 
     fn options_for(&self, target: NodeId) -> ConnectOptions {
-        // Releases up to 0.1.3 notice a dead caller only by the idle timeout that it has asked for.
+        // Use the endpoint's default QUIC settings for a peer of release 0.1.3 or older. Such a peer notices that this node has
+        // died only by the idle timeout that this node has asked for.
         if self.version_supported_by(target).is_some_and(|version| version < ClusterVersion::FIFTH) {
             return ConnectOptions::new();
         }
@@ -414,8 +421,8 @@ impl Dialer {
             .with_transport_config(quic_to_peer(&self.endpoint.timeouts, &self.endpoint.reach.relay))
     }
 
-    /// Waits until the address book has an address of the node that was not tried. After `DIAL_SLOW_MS`, it has the
-    /// members asked for the node's addresses.
+    /// Waits until the address book has an address of the node that is not in `tried`. If that takes longer than `DIAL_SLOW_MS`,
+    /// it makes the gossip task ask the members for the node's addresses.
     async fn found_elsewhere(&self, tried: &Peer) {
         let mut changes = self.endpoint.book.changes();
         let is_elsewhere = || {

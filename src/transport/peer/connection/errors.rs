@@ -13,12 +13,12 @@ use iroh::endpoint::{ConnectError, ConnectingError, ConnectionError, TransportEr
 
 use crate::network::endpoint::allowlist::UNKNOWN_KEY_REASON;
 
-/// Time for which a member must have refused this node before that is logged. A member that was down learns within a
-/// second which nodes have joined meanwhile.
+/// Time for which a member must have kept refusing this node before the refusal is logged. Short refusals are normal: a member
+/// that was down learns within a second which nodes have joined meanwhile.
 const REJECTION_LOGGED_AFTER_MS: u64 = 5_000;
 
-/// Time for which a refusal of a node as unfit stays valid. The refusing node is dialed again before that, unless it is
-/// no longer a peer.
+/// Time for which a dial that failed with `LinkError::Unfit` counts as evidence that a node is unfit. The next dial renews the
+/// evidence before it expires, unless the dialed node is no longer a peer.
 const UNFIT_FOR: Duration = Duration::from_secs(10);
 
 /// The TLS alert that occurs if the node that answers does not have the key that was dialed.
@@ -163,7 +163,7 @@ impl Failures {
             }
             logged = before.logged;
             if kind == FailureKind::Refused && before.last != *error {
-                // Log the refusal again, because it has a new reason or follows a failure of another kind.
+                // Allow this refusal to be logged again, because it has a new reason or follows a failure of another kind.
                 logged.remove(&kind);
             }
         }
@@ -195,8 +195,8 @@ impl Failures {
         failure.last = error.clone();
     }
 
-    /// Forgets an earlier refusal, because a connection with the peer was accepted. A refusal of this node as unfit is
-    /// kept, because the peer upholds it whichever side dials.
+    /// Forgets that the last dial to `peer` was refused, because a connection with it has now been accepted. A failure that
+    /// marks this node as unfit is kept, because the peer considers this node unfit whichever side dials.
     pub(crate) fn note_met(&self, peer: NodeId) {
         let mut failures = self.lock();
         let is_over = |failure: &Failure| match &failure.last {

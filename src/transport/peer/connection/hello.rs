@@ -24,8 +24,8 @@ use crate::ticket::node::public_key;
 use crate::wire::frame::{StreamError, WIRE_MESSAGE_MAX_BYTES};
 use crate::wire::messages::{Hello, HelloMessage, HelloProtocol, Refusal, Welcome};
 
-/// Time for which a node waits when it asks the other nodes for their statements. It covers a lost packet or a relay's
-/// handshake, and delays the first election if a member is down.
+/// Time for which a node waits for the other nodes' statements on their logs and on recoveries. It is long enough for a lost
+/// packet or a handshake with a relay. If a member is down, the first election is delayed by this much.
 pub(crate) const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Writes this node's hellos, and checks those of others.
@@ -59,7 +59,8 @@ impl Hellos {
         assert!(self.guard.set(guard).is_ok(), "Raft starts once");
     }
 
-    /// What the guard needs to know about a key whose owner has introduced itself since `began`.
+    /// Collects what the rollback guard needs to know about the node with this key, such as whether it is admitted and
+    /// connected. `began` is a time before that node created its hello or statement.
     pub(super) fn caller(&self, key: PublicKey, began: Instant) -> Caller {
         let admitted = self.endpoint.book.admitted(&key);
         let is_connected = !self.links.connections_of(key).is_empty();
@@ -130,7 +131,8 @@ impl Hellos {
             Reason::OtherCluster { own, theirs } => Refusal::OtherCluster { own, theirs },
             Reason::OtherId(None) => Refusal::Unknown,
             Reason::OtherId(Some(known)) => {
-                // The key may have joined again in an entry that this node lacks.
+                // Ask the members for their membership. The caller may have joined again under a new ID, in a log entry that
+                // this node lacks.
                 self.endpoint.book.have_members_asked();
                 Refusal::NotYou { known, claimed: node_id }
             }
@@ -140,7 +142,7 @@ impl Hellos {
                 supports,
             },
             Reason::OtherIncarnation => Refusal::OtherIncarnation { node_id },
-            // An earlier release applies for a new ID only after this refusal.
+            // A node of an earlier release applies for a new ID only if it gets `Refusal::RolledBack`.
             Reason::RolledBack(node_id) if supports < ClusterVersion::FIFTH => {
                 Refusal::RolledBack { node_id }
             }
@@ -171,8 +173,8 @@ impl Hellos {
         left_open
     }
 
-    /// Closes all connections of a node if one of them leads to an address that the node has `left`, and returns
-    /// whether it did. All must be closed, because only then does iroh look for another path.
+    /// Closes all connections to a peer if any of them leads to one of the addresses in `left`, which the peer no longer has.
+    /// Returns whether it closed them. All must be closed, because only then does iroh look for another path.
     fn close_where_it_left(&self, key: PublicKey, left: &[SocketAddr]) -> bool {
         if left.is_empty() {
             return false;
@@ -201,8 +203,8 @@ impl Hellos {
         if node_id != target {
             return Err(Refusal::NotMe { own: node_id, asked: target });
         }
-        // The target counts as admitted here, because a node that is about to be added is not admitted yet. The
-        // target's cluster ID is not adopted: a node adopts one only from a peer that calls it.
+        // Treat the dialed node as admitted, because this node also dials nodes that are about to be added and are not admitted
+        // yet. The dialed node's cluster ID is not adopted: a node adopts a cluster ID only from an incoming connection.
         let caller = Caller { admitted: Some(target), ..self.caller(key, began) };
         let other = Introduction { node_id, cluster_id, process, boots, testimony };
         match self.guard.wait().await.greet(caller, &other).await {

@@ -20,13 +20,14 @@ use super::dialer::Dialer;
 use crate::network::endpoint::observed::observe;
 use crate::network::endpoint::reach::Relay;
 
-/// Checks without a packet after which a path is unresponsive. One connection is pinged after the first such check.
+/// The number of consecutive checks without a received packet after which a path counts as unresponsive. After the first such
+/// check, one of the path's connections is pinged.
 const UNRESPONSIVE_AFTER_CHECKS: u32 = 2;
 
 /// Packets that a working connection may send without an answer: an acknowledgement, and one packet in flight.
 const UNANSWERED_MAX_COUNT: u64 = 2;
 
-/// Pings and closes the connections that cannot use a relay. It never ends.
+/// Pings the connections that cannot use a relay, and closes those that stay unresponsive. It never ends.
 pub(crate) async fn run(dialer: Dialer) {
     let Dialer { endpoint, links, .. } = &dialer;
     // The interval is longer than the default heartbeat interval, and two intervals are shorter than the keep-alive
@@ -57,9 +58,10 @@ pub(crate) async fn run(dialer: Dialer) {
     }
 }
 
-/// Whether this task watches the connections of a key, which it does for a node that cannot use a relay. iroh keeps a
-/// dead path selected while any connection has it, so with a relay each path needs QUIC's timeouts. A client keeps
-/// QUIC's timeouts too, which gives it time to change its network.
+/// Whether this task pings and times out the connections of a key. It does so only for a node that cannot use a relay.
+///
+/// With a relay, each path needs QUIC's own timeouts, because iroh keeps a dead path selected while any connection still has
+/// that path. A client also keeps QUIC's timeouts, which give it time to change its network.
 fn is_watched(dialer: &Dialer, key: &PublicKey) -> bool {
     let Some(node_id) = dialer.book().admitted(key) else { return false };
     matches!(dialer.endpoint.reach.relay, Relay::Disabled)
@@ -90,7 +92,7 @@ impl Sample {
 
 /// What is known of one connection.
 struct Watched {
-    /// The first sample after its last received packet.
+    /// The first sample that was taken after the connection last received a packet.
     heard: Sample,
     /// Checks since it was last known to work.
     quiet_checks: u32,
@@ -98,7 +100,7 @@ struct Watched {
     must_answer: bool,
 }
 
-/// The next state of each open connection to one peer.
+/// Returns the new state of each open connection to one peer, given the states of the previous check and the current samples.
 fn check(before: &[Watched], samples: &[Sample]) -> Vec<Watched> {
     let id_and_path = |sample: &Sample| (sample.id, sample.path);
     let has_changed =

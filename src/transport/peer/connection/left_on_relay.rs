@@ -18,7 +18,8 @@ use super::worn_out::Draining;
 /// Pause between two checks. It is longer than iroh takes to open a path.
 const CHECK_INTERVAL_MS: u64 = 5_000;
 
-/// Opens a short-lived connection to each node that has both direct and relayed connections. It never ends.
+/// Periodically dials each node that has both direct and relayed connections, because a new connection makes iroh retry the
+/// direct path on the relayed ones. The new connection is short-lived. It never ends.
 pub fn move_off_relay(dialer: Dialer) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut draining = Draining::default();
@@ -34,8 +35,8 @@ pub fn move_off_relay(dialer: Dialer) -> BoxFuture<'static, ()> {
                     connections.iter().any(|connection| connection.path.is_some() && !connection.is_relayed);
                 if is_relayed && is_direct {
                     tracing::debug!(peer = %node_id, "a connection to node {node_id} was left on the relay");
-                    // If this dial is not answered and the node may have moved, it closes the connections.
-                    // The next check repeats one that fails otherwise.
+                    // If this dial gets no answer and the node may have changed its address, the dialer closes all connections
+                    // to the node. After any other failure, the next check dials again.
                     dialer.dial_with_timeout(node_id, ConnectionClass::Control).await.ok();
                 }
             }

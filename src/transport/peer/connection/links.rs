@@ -19,8 +19,8 @@ use crate::wire::messages::{ALPN_ACTOR, ALPN_AGENT, ALPN_RAFT, ALPN_SNAPSHOT, DI
 /// The reason with which the connections of a removed node are closed.
 pub(super) const REMOVED: &[u8] = b"removed from the cluster";
 
-/// Pause between two dials of a node that keeps refusing this one. More frequent dials would use up that node's rate
-/// limit for unknown callers, and this node could not apply for a new ID.
+/// Pause between two dials of a peer that keeps refusing this node. More frequent dials would use up the peer's rate limit for
+/// unknown callers, so that this node could not apply there for a new node ID.
 const REFUSED_DIAL_PAUSE: Duration = Duration::from_secs(2);
 
 /// The purpose of a connection. Each class has its own connection, so that its traffic never waits behind that of
@@ -33,9 +33,9 @@ pub(crate) enum ConnectionClass {
     Control,
     /// Snapshots.
     Snapshot,
-    /// The session between two node servers.
+    /// The control plane's `ractor_cluster` session between two nodes.
     Actor,
-    /// Calls to agents.
+    /// The control plane's calls to the agent of a member that has no control actor.
     Agent,
 }
 
@@ -69,7 +69,7 @@ pub(crate) struct Links {
     /// The nodes that have answered that they do not know this node. Each has the time of its first such answer, and
     /// the time of the last dial.
     rejected_by: Mutex<HashMap<NodeId, (Instant, Instant)>>,
-    /// Nodes whose connections have timed out, until there is a new one.
+    /// The keys of nodes whose connections have timed out. A key is removed once there is a new connection with its node.
     pub(super) timed_out: Mutex<BTreeSet<PublicKey>>,
     /// The boot number in each node's last hello, which identifies its process.
     boots: Mutex<HashMap<PublicKey, u64>>,
@@ -108,8 +108,8 @@ impl Links {
         lock(&self.rejected_by).entry(peer).or_insert_with(|| (Instant::now(), Instant::now()));
     }
 
-    /// Records the start of a dial. If it is too early to dial a refusing node again, it returns the last error
-    /// instead.
+    /// Records the start of a dial. If the peer has refused this node and was dialed too recently, it returns the last dial's
+    /// error instead.
     pub(super) fn begin_dial(&self, peer: NodeId) -> Result<(), LinkError> {
         let mut is_early = false;
         if let Some((since, dialed_at)) = lock(&self.rejected_by).get_mut(&peer) {
@@ -183,7 +183,8 @@ impl Links {
         self.drop_closed();
     }
 
-    /// Frees the closed connections, which keep their buffers. A slot that is in use is left for the next call.
+    /// Drops the closed connections, because they still hold their buffers. A slot that another task is using is skipped until
+    /// the next call.
     fn drop_closed(&self) {
         let is_open =
             |slot: &Option<Connection>| slot.as_ref().is_some_and(|used| used.close_reason().is_none());
@@ -211,7 +212,7 @@ pub struct PeerConnection {
 }
 
 impl PeerConnection {
-    /// Describes a connection. `relay` is the real relay, if iroh knows only the one on loopback.
+    /// Describes a connection. With the relay multiplexer, iroh sees only a relay on loopback, so `relay` names the real one.
     pub(super) fn of(connection: &Connection, relay: Option<&RelayUrl>) -> Self {
         let paths = connection.paths();
         // iroh selects one path for all connections to a node. A connection on which that path is not open yet uses

@@ -18,8 +18,8 @@ use crate::wire::messages::ALPN_RAFT;
 /// Pause between two samples of a connection, well below the usual scrape intervals.
 const SAMPLE_INTERVAL_MS: u64 = 2_000;
 
-/// Counts the failed dials of a member. A late answer is not counted, because one failure a minute is enough for etcd's
-/// alert to report the member as down.
+/// Returns the counter of failed dials to a member. A request that is answered late does not count as a failure, because one
+/// failure a minute is enough for etcd's alert to report the member as down.
 pub(super) fn send_failures(peer: NodeId) -> Counter {
     counter!("etcd_network_peer_sent_failures_total", "To" => label(peer))
 }
@@ -67,7 +67,7 @@ fn label(peer: NodeId) -> String {
     format!("{:x}", peer.0)
 }
 
-/// One connection's share of a counter.
+/// Adds the bytes of one connection to a counter that all connections to the peer share.
 struct ByteCount {
     counter: Counter,
     counted_bytes: u64,

@@ -96,13 +96,13 @@ pub(crate) struct RateLimit {
 struct Budgets {
     all: Debt,
     sources: HashMap<Source, Debt>,
-    /// The sources from which a caller was admitted. The budget for all sources does not apply to them.
+    /// The sources from which a caller has been admitted. They are exempt from the shared budget that limits all sources together.
     admitted: HashSet<Source>,
     log_throttle: LogThrottle,
 }
 
-/// The used part of a budget, as the time at which the budget is full again. Each rejected caller moves that
-/// time later by one interval.
+/// How much of a rate limit's budget is used, stored as the time at which the budget will be full again. Each rejected caller
+/// moves that time later by one interval.
 #[derive(Clone, Copy, Debug)]
 struct Debt(Instant);
 
@@ -127,7 +127,7 @@ impl RateLimit {
         let of_known = WIRE_HANDSHAKES_OF_KNOWN_MAX_COUNT;
         Self {
             handshakes: ConnectionLimit::new(WIRE_HANDSHAKES_MAX_COUNT, WIRE_HANDSHAKES_OF_SOURCE_MAX_COUNT),
-            // All members may be behind one address.
+            // One source may take all reserved slots, because all members may be behind one address.
             of_known: ConnectionLimit::new(of_known, of_known),
             budgets: Mutex::new(budgets),
         }

@@ -4,17 +4,19 @@ use std::time::Duration;
 
 use iroh::endpoint::Connection;
 
-/// Bytes that count as progress. Keep-alives and probes for a lost peer stay far below.
+/// The fewest bytes that a connection must move between two checks to count as making progress. Keep-alives and QUIC's probes
+/// for a lost peer amount to far fewer.
 const PROGRESS_MIN_BYTES: u64 = 64 * 1024;
 
-/// Returns after `timeout`, or later if data still moves on the connection.
+/// Returns once the connection has stalled. That is after `timeout` at the earliest, and later for as long as data keeps moving
+/// on the connection.
 pub(crate) async fn stalled(connection: &Connection, timeout: Duration) {
     let moved = || {
         let stats = connection.stats();
         stats.udp_tx.bytes + stats.udp_rx.bytes
     };
-    // Most waits end within this first quarter, and so never read the statistics. The pause also keeps a burst at
-    // the start from counting as progress.
+    // Most callers stop waiting within the first quarter of the timeout, so this sleep saves reading the statistics. It also
+    // keeps a burst of data at the start from counting as progress.
     tokio::time::sleep(timeout / 4).await;
     loop {
         let before = moved();

@@ -1,7 +1,8 @@
-//! Replaces connections that are running out of path IDs.
+//! Replaces connections that are running out of QUIC path IDs.
 //!
-//! noq never frees the ID of a path that the peer has not seen, and iroh opens such a path each time that a direct one fails.
-//! A connection without free IDs stays on the relay, and cannot punch holes for the others.
+//! noq, iroh's QUIC library, never frees the ID of a path that the peer has not seen. iroh opens such a path each time that a
+//! direct path fails. A connection without free IDs stays on the relay, and cannot do NAT hole punching for the other
+//! connections to the peer.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -24,7 +25,7 @@ const LOST_PATH_IDS_MAX_COUNT: u64 = PATHS_MAX_COUNT as u64 / 2;
 pub(crate) struct Draining(Vec<(Connection, Instant)>);
 
 impl Draining {
-    /// Replaces those of this node's connections to a peer that are worn out and relayed.
+    /// Replaces this node's connections to `peer` that are running out of path IDs and use only the relay.
     pub(super) async fn replace_worn_out(&mut self, dialer: &Dialer, peer: &Peer) {
         for old in dialer.links.connections_of(peer.info.public_key).into_iter().filter(is_worn_out) {
             // The next check tries again.
@@ -71,7 +72,8 @@ impl Draining {
 }
 
 fn is_worn_out(connection: &Connection) -> bool {
-    // The peer confirms the end of each path that it has seen.
+    // The peer confirms the end of each path that it has seen. So each `PATH_ABANDON` frame that was sent and not answered
+    // stands for a lost path ID.
     let stats = connection.stats();
     let lost_count = stats.frame_tx.path_abandon.saturating_sub(stats.frame_rx.path_abandon);
     connection.side() == Side::Client

@@ -71,8 +71,8 @@ impl Announcer {
                         }))
                     });
                 }
-                // Nodes that are added later get their first hello after a pause, because a joining node is known
-                // here a moment before it knows this node.
+                // A node that is added later gets its first hello only after a pause. This node learns of a joining node a
+                // moment before that node learns of this one.
                 pause = Duration::from_millis(HELLO_RETRY_INTERVAL_MS);
                 tokio::select! {
                     _ = changes.changed() => {}
@@ -106,10 +106,11 @@ impl Announcer {
                 continue;
             }
             match self.dialer.say_hello(&peer).await {
-                // Ask the members, because others may have moved while this node was out of contact. If two nodes
-                // have moved, the one that announces itself last learns the other's address in this way.
+                // Ask the members for the current addresses, because other nodes may have changed theirs while this node was out
+                // of contact. If two nodes have both changed addresses, the one that announces itself last learns the other's
+                // address in this way.
                 Ok(()) => self.dialer.endpoint.book.have_members_asked(),
-                // A node that refuses is not polled. It sends a hello itself once it knows this node.
+                // A peer that refuses the hello is not dialed repeatedly. It sends a hello itself once it knows this node.
                 Err(error) if error.is_refusal() => {
                     tracing::debug!(peer = %node_id, "could not announce this node's addresses to node {node_id}: {error}");
                     tokio::select! {
@@ -162,7 +163,7 @@ impl Announcer {
     }
 }
 
-/// Waits until a node is known by another key or at other addresses.
+/// Waits until the address book's entry for `peer` has another key or other addresses.
 async fn known_otherwise(peer: &Peer, changes: &mut tokio::sync::watch::Receiver<()>, book: &AddressBook) {
     let before = &peer.info;
     loop {

@@ -27,10 +27,10 @@ const LOOKUP_TIMEOUT_MS: u64 = 5_000;
 /// Pause between two checks whether a peer is lost, and the first pause between two lookups.
 const RETRY_MIN_MS: u64 = 1_000;
 
-/// Longest pause between two lookups for a lost peer. Records of dynamic DNS are cached for longer.
+/// Longest pause between two lookups of an unreachable peer's name. Records of dynamic DNS are cached for longer than this.
 const RETRY_MAX_MS: u64 = 8_000;
 
-/// Keeps the addresses of all host names in the address book. It never ends.
+/// Resolves the host names of all peers, and keeps their addresses in the address book up to date. It never ends.
 pub fn resolve_host_names(dialer: Dialer) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut changes = dialer.book().changes();

@@ -1,23 +1,22 @@
 //! Gossip: asks the known members which other nodes belong to the cluster, and at which addresses.
 //!
-//! A node that was down does not know which nodes joined meanwhile. It would learn that from the log, but if a new node
-//! now leads, that node sends the log, and would never be admitted. So the known members are asked whenever an unknown
-//! node calls or must be dialed. Their answers apply until this node's log has an equally new membership. An answer can
-//! only admit nodes: a member that is missing from it stays admitted.
+//! A node that was down does not know which nodes joined meanwhile. It would learn that from the log. But if one of the new
+//! nodes is now the leader, this node would reject it as unknown, and never get the log. So this node asks the known members
+//! whenever an unknown node calls or must be dialed. Their answers apply until this node's log has an equally new membership. An
+//! answer can only admit nodes: a member that is missing from it stays admitted.
 //!
-//! The members are also asked if a node does not answer at its known addresses. If two nodes have both moved, each has
-//! announced itself to the nodes that stayed. The addresses in an answer are only hints, because the handshake proves
-//! which node is there.
+//! The members are also asked if a node does not answer at its known addresses. If two nodes have both changed addresses,
+//! neither can reach the other, but each has announced itself to the remaining nodes. The addresses in an answer are only hints,
+//! because the handshake proves which node is there.
 //!
-//! A new node knows only the member whose ticket it was given, and has no members to ask. That member does not admit it
-//! yet either. So if a new node rejects the leader, the leader asks the other members to send the membership to the new
-//! node.
+//! A new node knows only the member whose ticket it was given. It cannot ask that member, which does not admit it yet. So if a
+//! new node rejects the leader as unknown, the leader asks the other members to send the membership to the new node.
 //!
 //! # Invariants
-//! - Only admitted nodes are asked, and only their answers are used. The answer of a declared peer is used only by a
-//!   node that knows of no cluster yet.
-//! - Unknown callers and unreachable nodes cause at most one round of queries in [`limits::VOUCHING_INTERVAL_MS`],
-//!   however many they are.
+//! - Only admitted nodes are asked, and only their answers are used. The answer of a peer that is only declared in the settings
+//!   is used only by a node that knows of no cluster yet.
+//! - Unknown callers and unreachable nodes cause at most one round of queries in [`limits::VOUCHING_INTERVAL_MS`], however many
+//!   they are.
 
 use std::time::Duration;
 
@@ -101,8 +100,8 @@ impl Gossip {
         futures::future::join_all(answers).await;
     }
 
-    /// Asks the other members to send the membership to a new node that has rejected this node. Returns whether one of
-    /// them succeeded, which needs the new node to have been given that member's ticket.
+    /// Asks the other members to send the membership to a new node that has rejected this node as unknown. Returns whether one
+    /// of them succeeded. The new node accepts only a member whose ticket it was given.
     pub(crate) async fn ask_members_to_gossip(&self, newcomer: &Peer) -> bool {
         let others =
             self.dialer.endpoint.book.members().into_iter().filter(|node_id| *node_id != newcomer.node_id);
@@ -131,8 +130,8 @@ impl Gossip {
         matches!(sent.await, Ok(Some(())))
     }
 
-    /// Sends the membership to a node that is about to be added. It may know only this leader, and must admit the next one
-    /// if this one dies before the log has arrived.
+    /// Sends the membership to a node that this leader is about to add. The new node may know no other member, but must admit
+    /// the next leader if this one dies before it has replicated the log.
     pub(crate) async fn send_members(&self, connection: Connection) {
         let mut members = self.dialer.endpoint.book.logged_members();
         let own = self.dialer.endpoint.own_peer();

@@ -1,12 +1,12 @@
-//! NAT traversal without an outside service: this node reports to each member the address that it sees the member under.
+//! NAT traversal without an outside service: this node reports to each member the address from which that member's packets arrive.
 //!
-//! A report is sent once for each address and process of the member, so that an address stays announced for as long as
-//! any member uses it. It is repeated while the member does not announce the address.
+//! A report is sent once for each such address, and again after the member restarts. So the member keeps announcing an address
+//! for as long as any other member uses it. A report is repeated while the member does not announce the address.
 //!
 //! # Invariants
 //! - Only an address from which datagrams keep arriving is reported. iroh keeps a path for a while after the peer has left it.
-//! - A node behind NAT keeps dialing the members that it has lost. Otherwise its router would drop the packets of a member
-//!   that returns while no relay is up.
+//! - A node behind NAT keeps dialing the members that it has lost. Otherwise its router would drop the packets of a member that
+//!   returns while no relay is up.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -27,7 +27,7 @@ use crate::wire::messages::ReportObservedAddress;
 /// Pause between two checks of the path to a member.
 const CHECK_INTERVAL_MS: u64 = 500;
 
-/// Pause before a report that has had no effect is repeated. Release 0.1.1 drops all reports.
+/// Pause before a report is repeated if the member still does not announce the reported address. Release 0.1.1 drops all reports.
 const REPEAT_INTERVAL_MS: u64 = 5_000;
 
 /// Pause before a member that has refused this node is dialed again.
@@ -41,7 +41,7 @@ struct Sent {
     at: Instant,
 }
 
-/// Reports to all members. It never ends.
+/// Keeps reporting to each member the address from which its packets arrive. It never ends.
 pub fn report_observed_addresses(dialer: Dialer) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut changes = dialer.book().changes();
@@ -98,7 +98,8 @@ async fn keep_reporting(dialer: Dialer, node_id: NodeId) {
     }
 }
 
-/// [`observe`] over all connections of a node. iroh selects the same path on each of them.
+/// Returns the address from which a peer's datagrams arrive, and their number summed over all its connections (see [`observe`]).
+/// iroh selects the same path on each connection.
 fn observe_all(dialer: &Dialer, key: PublicKey) -> Option<(SocketAddr, u64)> {
     let connections = dialer.links.connections_of(key);
     connections.iter().filter_map(observe).reduce(|(addr, sum), (_, count)| (addr, sum + count))

@@ -28,7 +28,8 @@ impl KnownPeers {
         Self { dialer }
     }
 
-    /// Connects to a node that was given the ticket of any member, not necessarily of this one.
+    /// Connects to a node that is about to be added. That node was given the ticket of some member, so it may know only that
+    /// member and not this node.
     async fn meet(&self, peer: &Peer) -> Result<(), LinkError> {
         // Forget an earlier refusal, so that it is not returned in place of a new dial.
         self.dialer.links.note_admitted_by(peer.node_id);

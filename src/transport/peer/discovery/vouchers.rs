@@ -1,4 +1,5 @@
-//! Collects, signs, shows and receives vouchers. [`aspen_membership::vouchers`] makes the decisions.
+//! Collects, signs, sends and receives vouchers. A voucher is a membership that a member has signed. A node sends its vouchers
+//! to prove that it is a member to a peer that does not know it. [`aspen_membership::vouchers`] makes the decisions.
 //!
 //! # Invariants
 //! An unknown caller sends at most `VOUCHERS_MAX_BYTES`.
@@ -26,8 +27,8 @@ use crate::wire::messages::{ALPN_VOUCHER, AskVouchers, RaftRpcProtocol, connect}
 /// Pause between two checks for a missing voucher, or for a member that rejects this node.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// An additional pause after the vouchers were shown. A removed node keeps showing them for as long as it
-/// runs.
+/// An additional pause after this node has sent its vouchers to the members that reject it. A removed node keeps sending them
+/// for as long as it runs.
 const SHOW_PAUSE: Duration = Duration::from_secs(2);
 
 /// Gets a voucher from each member after each change of the membership. Runs until it is dropped.
@@ -69,7 +70,8 @@ async fn save(metadata: Metadata, vouchers: Vec<Voucher>, failures: &mut LogThro
     }
 }
 
-/// The answer to a member: this node's voucher for the membership in its log, and those that it keeps.
+/// Answers a member's request for vouchers. Returns a voucher that this node signs for the membership in its log, and the
+/// vouchers that it has stored from other members.
 pub(crate) fn issue(endpoint: &NodeEndpoint) -> Vec<Voucher> {
     let NodeEndpoint { iroh, metadata, book, .. } = endpoint;
     let own = own_identity(endpoint);

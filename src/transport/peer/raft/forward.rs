@@ -45,14 +45,15 @@ impl Traffic {
             | ForwardRequest::RenewLeasesWithVote(..)
             | ForwardRequest::LeaseTime(_)
             | ForwardRequest::LeaderView => Self::Urgent,
-            // Its answer may list every lease.
+            // This request is small, but its answer may list every lease.
             ForwardRequest::IdleLeases => Self::Bulk,
             _ if request.payload_bytes() > SMALL_WRITE_MAX_BYTES => Self::Bulk,
             _ => Self::Small,
         }
     }
 
-    /// The requests that may be queued for a stream. Values of megabytes wait with their callers instead, whose memory is charged.
+    /// The most requests that may be queued for a stream of this class. The queue for large requests holds only one, because
+    /// each may have megabytes. The others wait in their callers' tasks, where their memory counts toward the node's limit.
     fn queued_max_count(self) -> usize {
         match self {
             Self::Urgent | Self::Small => FORWARD_BATCH_MAX_COUNT,
@@ -96,8 +97,8 @@ impl Forwarder for Forwarding {
     }
 }
 
-/// The streams to other nodes, each with the number of replaced connections when it was opened.
-/// After a replacement, a stream takes no new requests.
+/// The open streams to other nodes. Each is stored with the value that the dialer's count of replaced connections had when the
+/// stream was opened. Once that count has risen, the stream takes no new requests.
 #[derive(Default)]
 struct LeaderStreams(Mutex<HashMap<StreamKey, (LeaderStream, u64)>>);
 
@@ -106,7 +107,8 @@ impl LeaderStreams {
         usable(self.lock().get(&key), replacements)
     }
 
-    /// Opens a stream on a connection that has just been found open, or returns the one that a faster task opened.
+    /// Returns the stream for `key` if another task has opened one meanwhile, and otherwise opens one with `open`. The caller
+    /// has just checked that the connection is open.
     fn open(&self, key: StreamKey, replacements: u64, open: impl FnOnce() -> LeaderStream) -> LeaderStream {
         let mut streams = self.lock();
         usable(streams.get(&key), replacements).unwrap_or_else(|| {
@@ -205,7 +207,8 @@ pub(crate) async fn serve(
     answer_all(messages(recv), send.into(), limits::CLIENT_REQUESTS_MAX_COUNT, max_bytes, answer).await
 }
 
-/// The messages of a stream, as a stream in the other sense: one that is half read is not dropped.
+/// Turns a QUIC stream into a `futures::Stream` of its messages. Cancelling a wait for the next item does not lose a message
+/// that is half read.
 fn messages(recv: RecvStream) -> impl Stream<Item = Numbered<ForwardRequest>> {
     futures::stream::unfold(recv, |mut recv| async move {
         match next_message(&mut recv).await {

@@ -40,14 +40,15 @@ use crate::wire::frame::send_message;
 use crate::wire::messages::{Append, CastPreVote, CastVote, RaftRpcProtocol, TransferLeadership};
 use crate::wire::raft::{AppendReply, append_result};
 
-/// A stream without requests ends after this time. The follower would otherwise end it, which counts as a failure.
+/// Time without a request after which the leader ends a stream of appends. Otherwise the follower would end the stream, which
+/// would count as a failure.
 const IDLE: Duration = Duration::from_millis(limits::STREAM_IDLE_MS);
 
-/// How often a stream checks whether it is idle or stalled, within the shorter of the two timeouts. It polls,
-/// because a notification of each request would wake its task once more for each write.
+/// The number of times that a stream of appends checks whether it is idle or stalled, within the shorter of the idle and stall
+/// timeouts. The stream polls, because notifying it of each request would wake its task once more for each write.
 const CHECKS_PER_TIMEOUT: u32 = 4;
 
-/// Makes clients of other nodes for Raft.
+/// Creates Raft's client for each other node.
 #[derive(Clone)]
 pub struct Network(Dialer);
 
@@ -174,7 +175,8 @@ struct AppendPipe {
     sent: Arc<AtomicU64>,
     received: u64,
     stall: Duration,
-    /// Ticks when it is time to check whether the stream is idle or stalled. Postponing a timer costs less than making one.
+    /// Ticks when it is time to check whether the stream is idle or stalled. The timer is reused for all answers, because
+    /// resetting a timer costs less than creating one.
     check: Interval,
     pump: AbortOnDropHandle<()>,
 }
@@ -185,11 +187,12 @@ impl AppendPipe {
         // This future is kept across the loop, because a message that is half read cannot be read again.
         let mut result = std::pin::pin!(self.results.recv());
         let began = Instant::now();
-        // An immediate first tick would wake the thread again after each answer.
+        // Postpone the first check by one period. An immediate tick would wake the thread again after each answer.
         self.check.reset_at(began + self.check.period());
         // The stall timer starts when a check first finds an unanswered request.
         let mut stall = std::pin::pin!(stalled(&self.connection, self.stall));
-        // A stream is opened for a request, which the pump may not have counted yet.
+        // Whether an answer is outstanding. A stream is opened only to send a request, so count at least one, even if the
+        // sending task has not counted it yet.
         let mut is_owed = self.sent.load(Ordering::Acquire).max(1) > self.received;
         loop {
             tokio::select! {
@@ -239,7 +242,8 @@ impl NetStreamAppend<TypeConfig> for PeerClient {
     {
         async move {
             if self.heartbeats.is_some() {
-                // openraft has no timeout of its own for a heartbeat, and also counts a late answer.
+                // Wait at least as long as for any other call. openraft does not time out a heartbeat itself, and still accepts
+                // an answer that comes late.
                 let timeout = option.hard_ttl().max(self.dialer.endpoint.timeouts.rpc);
                 return Ok(self.beats(input, timeout).boxed());
             }
@@ -253,7 +257,9 @@ impl NetStreamAppend<TypeConfig> for PeerClient {
                 let result = pipe.next().await?;
                 // A refusal or an error ends the stream.
                 let goes_on = matches!(result, Ok(Ok(_)));
-                // A replaced connection stays open for forwarded requests. Raft's next stream takes the new one.
+                // If a connection was replaced, end this stream once all its requests are answered, so that Raft's next stream
+                // uses the new connection. The old connection does not end the stream, because it stays open for forwarded
+                // requests.
                 let moves = replacements.load(Ordering::Acquire) > opened_at
                     && pipe.sent.load(Ordering::Acquire) == pipe.received;
                 Some((result, (goes_on && !moves).then_some(pipe)))

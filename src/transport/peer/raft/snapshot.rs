@@ -89,7 +89,8 @@ pub(crate) async fn send(
             dialer.connection(target, ConnectionClass::Snapshot).await.map_err(|error| error.to_string())?;
         let transfer = Transfer { dialer, connection, target, vote, snapshot };
         let sent = transfer.run().await;
-        // The receiver verifies each chunk, so the file is read an extra time only if it may be the cause.
+        // The receiver verifies each chunk anyway. So the sender reads its file again to verify it only if a corrupt file may
+        // have caused the failure.
         if sent.as_ref().is_err_and(|reason| blames_file(reason))
             && transfer.reader().is_current_snapshot(&transfer.snapshot.snapshot)
         {
@@ -124,8 +125,8 @@ impl Transfer<'_> {
     async fn run(&self) -> SnapshotReply {
         let data = &self.snapshot.snapshot;
         if !data.is_complete() {
-            // The size of the state's file is an upper limit for the snapshot, because rows take more space there,
-            // unless the file system compresses the file.
+            // Use the size of the state's database file as an upper limit for the snapshot's size. Rows take more space in the
+            // database than in a snapshot, unless the file system compresses the file.
             let max_bytes = self.reader().last_file_bytes();
             if data.len() < max_bytes
                 && let Some(installed) = self.offer_growing(max_bytes).await?
@@ -174,7 +175,7 @@ impl Transfer<'_> {
         self.send_missing(Length::Exactly(len), chunks, answers).await
     }
 
-    /// Sends what the receiver of an offer lacks.
+    /// Waits for the receiver to answer an offer with an offset, and sends the snapshot from that offset on.
     async fn send_missing(
         &self,
         length: Length,
@@ -228,7 +229,8 @@ impl Transfer<'_> {
         let mut file = self.reader().throttled_chunks(data.clone(), offset);
         let unreadable = |reason| format!("{UNREADABLE}: {reason}");
         while let Some(chunk) = in_chunk_time(file.try_next()).await.map_err(unreadable)? {
-            // The log after a replaced snapshot is purged, so the receiver would need the newer one too.
+            // Give up if a newer snapshot has replaced this one and less than half is sent. The log entries after this snapshot
+            // are purged, so the receiver would need the newer snapshot too.
             if data.is_complete() && offset < data.len() / 2 && !self.reader().is_current_snapshot(data) {
                 return Err("a newer snapshot has replaced it, and is sent instead".to_owned());
             }

@@ -252,7 +252,8 @@ async fn append(
 fn payload_bytes(request: &AppendEntriesRequest<TypeConfig>) -> u64 {
     let payloads = request.entries.iter().map(|entry| match &entry.payload {
         EntryPayload::Normal(proposal) => proposal.0.len() as u64,
-        // These entries are so small that the last reserve of disk space holds any number of them.
+        // Blank and membership entries count as zero bytes. They are so small that the disk space kept in reserve holds any
+        // number of them.
         EntryPayload::Blank | EntryPayload::Membership(_) => 0,
     });
     payloads.sum()

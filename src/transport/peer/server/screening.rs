@@ -1,8 +1,9 @@
 //! Limits the memory that the keys of unknown callers take.
 //!
-//! iroh keeps about 200 bytes for the key of each connection that it is given, until the process exits. After
-//! `UNSCREENED_MAX_COUNT` unknown callers, a connection is therefore given to iroh only if its key is known. Any other
-//! caller may present a ticket, vouchers or the cluster secret. Its key then passes at its next attempt.
+//! For each connection whose handshake iroh completes, it keeps about 200 bytes for the caller's key until the process exits. So
+//! after `UNSCREENED_MAX_COUNT` unknown callers, connections are screened: one is passed to iroh only if its key is known. Any
+//! other caller is disconnected, but may first present a ticket, vouchers or the cluster secret. If that proof is valid, its key
+//! passes the screening at its next attempt.
 //!
 //! # Invariants
 //! Screening never admits a caller. One that passes still goes through all the usual checks.
@@ -35,7 +36,8 @@ pub(crate) const UNSCREENED_MAX_COUNT: u64 = 20_000;
 /// The most keys that are remembered for having presented a ticket or the secret. The oldest one is forgotten first.
 const SCREENED_KEYS_MAX_COUNT: usize = 1_024;
 
-/// Pause between two checks whether a caller has shown its key. iroh reports that only for a connection that it is given.
+/// Pause between two checks whether a caller has presented its key in the handshake. Screening must poll, because iroh reports
+/// that event only for a connection that has been passed to it.
 const KEY_POLL_INTERVAL_MS: u64 = 5;
 
 /// Counts unknown callers, and screens those beyond the limit.
@@ -73,7 +75,7 @@ impl Screening {
         let refusal = match proof {
             Proof::JoinTicket => match self.shows_join_ticket(connection, max_bytes).await {
                 Some(true) => None,
-                // This node may not have applied the ticket yet.
+                // Let the caller retry, because this node may not have applied the log entry that creates the ticket yet.
                 _ => Some((BUSY, "this node does not know the ticket".to_owned())),
             },
             Proof::MachineKey
@@ -97,7 +99,7 @@ impl Screening {
                     .then(|| (0, "no voucher proves that the key is a member's".to_owned()))
             }
             Proof::KeyAndHello | Proof::MachineKey => {
-                // It may be a member that this node has not heard of yet.
+                // Ask the members for their membership, because the caller may be a member that this node has not heard of yet.
                 self.endpoint.book.have_members_asked();
                 Some((REFUSED, UNKNOWN_KEY_REASON.to_owned()))
             }

@@ -1,9 +1,10 @@
-//! Both sides of an exchange of statements, and the rounds in which a node asks the others.
+//! Asks other nodes for their statements in periodic rounds, and answers their requests. A statement has what a node knows of
+//! recoveries, and its testimony: a report on its log and on known rollbacks.
 //!
 //! # Invariants
-//! - The first round ends when all have answered, or after [`ASK_TIMEOUT`].
-//! - Nothing is sent while this node has a leader, all members are connected, and no proof or recovery is new.
-//! - A busy node asks less often only while neither it nor a node that asks it is starting (ADR 0064, rule 3).
+//! - The first round ends when all nodes have answered, or after [`ASK_TIMEOUT`].
+//! - Nothing is sent while this node has a leader, all members are connected, and there is no new recovery or proof of a rollback.
+//! - A busy node asks less often, but not while it is starting or is asked by a node that is starting (ADR 0064, rule 3).
 //! - A testimony counts only from a member, or from a machine that the settings name.
 
 use std::collections::BTreeMap;
@@ -38,8 +39,8 @@ use crate::wire::messages::{ALPN_RECOVERY, connect};
 /// The shortest time between two rounds of exchanges. It keeps the rounds below the rate limit for unknown callers.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The shortest time between two rounds on a node that its cluster does not admit. Such a node needs the rest of the
-/// rate limit to apply for an ID.
+/// The shortest time between two rounds on a node that its cluster does not admit. The members limit the rate of unknown
+/// callers, and such a node must leave enough of that limit to apply for a node ID.
 const OUTSIDE_ROUND_INTERVAL: Duration = Duration::from_secs(4);
 
 /// Pause before a member that could not be dialed is dialed again in the first round. The network may just be coming up.
@@ -47,8 +48,8 @@ const OUTSIDE_ROUND_INTERVAL: Duration = Duration::from_secs(4);
 const REDIAL_PAUSE: Duration = Duration::from_millis(400);
 
 impl SplitWatch {
-    /// Asks the members that are not connected, round after round. It asks all known members at the start, and after a
-    /// decision has changed.
+    /// Exchanges statements, round after round, with the members that are not connected. It asks all known members at the start,
+    /// and after this node's decision on a recovery has changed.
     pub(super) async fn keep_asking(&self) {
         let guard = self.inputs.dialer.guard();
         let replica = &self.inputs.replica;
@@ -62,7 +63,8 @@ impl SplitWatch {
             let due =
                 members.iter().filter(|(key, _)| is_due(key)).map(|(_, node_id)| self.ask_member(*node_id));
             let listed_count = if guard.asks_listed() { (self.inputs.listed)(&members).len() } else { 0 };
-            // These rounds could keep a slow node from electing a leader.
+            // Without a leader, lengthen the pause while this node is busy. On a slow node, the handshakes of these rounds could
+            // otherwise prevent an election.
             let idle = (!replica.has_leader())
                 .then(|| AbortOnDropHandle::new(tokio::spawn(idle_pause(ROUND_INTERVAL))));
             let listed = (0..listed_count).map(|number| self.ask_listed(&members, number));
@@ -73,7 +75,8 @@ impl SplitWatch {
             self.step(Event::Asked(&round));
             let pause = async {
                 sleep_until((began + interval).into()).await;
-                // Answers expire, and a node that has just started must decide by current ones whom to support.
+                // Only a node that has finished starting takes the longer pause. Answers expire, and a starting node needs
+                // current ones to decide which node to support.
                 let Some(idle) = idle.filter(|_| guard.stage() == Stage::Member) else { return };
                 tokio::select! {
                     _ = idle => {}
@@ -89,7 +92,7 @@ impl SplitWatch {
 
     async fn ask_member(&self, node_id: NodeId) {
         let dialer = &self.inputs.dialer;
-        // The address book may not have the membership yet.
+        // Fall back to the address in Raft's membership, because the address book may not have that membership yet.
         let logged = || {
             observe::with_metrics(&self.inputs.raft, |it| it.membership_config.get_node(&node_id).cloned())
         };
@@ -99,7 +102,8 @@ impl SplitWatch {
             if has_testified == Some(true) {
                 return;
             }
-            // A release without testimony judges this node by its hello.
+            // The member sent no testimony, perhaps because its release is too old. Such a release checks this node by its hello
+            // instead, so connect to it.
             let greeted = dialer.connection(node_id, ConnectionClass::Control).await;
             if has_testified.is_some()
                 || dialer.guard().stage() != Stage::Asking
@@ -112,8 +116,9 @@ impl SplitWatch {
         }
     }
 
-    /// Asks one of the listed machines that are not `members`. It retries during the first round, which must not end
-    /// just because the resolver fails while the machine boots.
+    /// Exchanges statements with a machine that the settings name, but that is not among `members`. `number` is its index among
+    /// those machines. It retries during the first round, which must not end just because the resolver fails while the machine
+    /// boots.
     async fn ask_listed(&self, members: &BTreeMap<PublicKey, NodeId>, number: usize) {
         while let Some(search) = (self.inputs.listed)(members).into_iter().nth(number) {
             let is_reached = match search.await {
@@ -140,13 +145,14 @@ impl SplitWatch {
         let began = Instant::now();
         let Some(answer) = self.exchange(&connection, &statement).await else { return Some(false) };
         let Some(other) = answer.introduction() else { return Some(false) };
-        // The guard's decision is dropped, because it applies only to hellos. An answer only informs the guard.
+        // Pass the answer to the rollback guard only to inform it. Its decision to accept or refuse the node is dropped, because
+        // that applies only to hellos.
         drop(dialer.guard().meet(dialer.caller(key, began), other).await);
         Some(true)
     }
 
-    /// Calls the lost members under a temporary key. It needs no relay, because through a relay they can call this node
-    /// themselves.
+    /// Sends this node's statement to the members that its recoveries have removed, under a temporary key. It uses no relay,
+    /// because a member that can reach a relay can call this node itself.
     pub(super) async fn call_lost(&self, temporary: &mut Option<Endpoint>) {
         let lost = || -> Vec<NodeInfo> {
             self.lock()
@@ -246,12 +252,13 @@ impl SplitWatch {
 
     fn notices(&self) -> Option<Notices> {
         let cluster_id = self.inputs.dialer.endpoint.metadata.cluster_id()?;
-        // A node without a log sends no notices, because it adopts the ID of any cluster that calls it.
+        // A node without a log reports nothing about recoveries. Its cluster ID is unreliable, because it adopts the ID of any
+        // cluster that calls it.
         let has_log = observe::with_metrics(&self.inputs.raft, observe::is_initialized);
         has_log.then(|| Notices::of(self.lock().record(), cluster_id, now_ms()))
     }
 
-    /// Acts on the notices of a statement, and returns its author.
+    /// Acts on the recoveries that a statement reports, and returns the key of the statement's author.
     fn take_notices(&self, remote: PublicKey, statement: &Statement) -> Option<PublicKey> {
         let author = statement.author(remote)?;
         let own = self.inputs.dialer.endpoint.metadata.cluster_id()?;

@@ -10,19 +10,22 @@ use crate::ticket::node::{endpoint_id, public_key};
 use crate::wire::messages::or_empty;
 pub(crate) use crate::wire::protocols::STATEMENT_MAX_BYTES;
 
-/// The most boot numbers in a statement. A hello has all that are known.
+/// The most boot numbers, which identify a node's last starts, that a statement carries. A hello carries all that the node knows.
 const BOOTS_MAX_COUNT: usize = 64;
 
-/// Sets these signatures apart from all others by the same key. Must stay stable.
+/// A context string that is signed with each statement, so that its signature cannot be mistaken for any other by the same key.
+/// Must stay stable.
 const CONTEXT: &str = "aspen recovery 1";
 
-/// A node's notices about recoveries, with either its introduction or its signature.
+/// A node's report of the recoveries that it has made or heard of. It comes with the node's introduction, or with its signature
+/// if the node dials under a temporary key.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Statement {
     pub(super) notices: Notices,
     /// The node's key and its signature of the notices, if it dials under a temporary key.
     signed: Option<(PublicKey, Vec<u8>)>,
-    /// Absent under a temporary key, and before release 0.1.4.
+    /// The sender's description of its process and its log. It is absent if the sender dials under a temporary key, or runs a
+    /// release before 0.1.4.
     #[serde(deserialize_with = "or_empty")]
     introduction: Option<Introduction>,
 }

@@ -1,4 +1,4 @@
-//! Puts this node's decisions on recoveries into effect, and stores them.
+//! Acts on this node's decisions whether a run of `aspen-node recover` has replaced its cluster, and stores those decisions.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -32,20 +32,20 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// A quorum counts as lost after this many election timeouts without a leader. A failover takes two or three.
 const ELECTION_TIMEOUTS_MAX_COUNT: u64 = 8;
 
-/// For each machine in the settings that is not one of these members, a search for the members that run on it. A search that
-/// has not reached the machine returns nothing.
+/// A function that takes the current members, and returns one search for each other machine that the settings name. A search
+/// resolves to the members that run on that machine, or to `None` if it has not reached the machine.
 pub type Listed = Box<dyn Fn(&BTreeMap<PublicKey, NodeId>) -> Vec<Search> + Send + Sync>;
 
 /// See [`Listed`].
 pub type Search = BoxFuture<'static, Option<Vec<NodeInfo>>>;
 
-/// What the watch works on.
+/// The components and settings that a `SplitWatch` needs.
 pub struct RecoveryWatchInputs {
     /// This node's connections.
     pub dialer: Dialer,
     /// Knows the members.
     pub raft: RaftHandle,
-    /// Refuses requests, and publishes findings.
+    /// This node's replica, through which the watch makes the node refuse requests, and publishes findings.
     pub replica: Arc<Replica>,
     /// Knows when there last was a quorum.
     pub consensus: Arc<ConsensusState>,
@@ -53,24 +53,28 @@ pub struct RecoveryWatchInputs {
     pub timings: RaftTimings,
     /// The data directory.
     pub dir: PathBuf,
-    /// Whether the node stores its data there, and not in memory.
+    /// Whether the node stores its data in `dir`, and not in memory.
     pub is_on_disk: bool,
     /// Finds the machines that the settings name.
     pub listed: Listed,
 }
 
-/// Watches for a second cluster, and for a second history.
+/// Detects that this node's cluster has split: that a recovery has created a second cluster, or that members have conflicting
+/// histories.
 pub struct SplitWatch {
     pub(super) inputs: RecoveryWatchInputs,
     watch: Mutex<Watch>,
-    /// Ends the long pause of a busy node. The starting node needs to know whether this one can still win an election.
+    /// Notified when a node that is starting asks for this node's statement. That ends the long pause between rounds on a busy
+    /// node, because the starting node needs to know whether this one can still win an election.
     pub(super) asked_by_starting_node: Notify,
 }
 
 impl SplitWatch {
-    /// Puts the stored decisions into effect. The node must not have answered peers or clients yet. It blocks.
+    /// Loads the stored decisions on recoveries, and puts them into effect. Call it before the node answers any peer or client.
+    /// It blocks the thread.
     pub fn new(mut inputs: RecoveryWatchInputs) -> Arc<Self> {
-        // The advice to move the directory must not name a link to it, as systemd makes one.
+        // Resolve symbolic links, such as the one that systemd creates. Messages advise the operator to move the data directory,
+        // and must name the real directory.
         inputs.dir = inputs.dir.canonicalize().unwrap_or(inputs.dir);
         let loaded = if inputs.is_on_disk { record_file::load(&inputs.dir) } else { Ok(Record::default()) };
         let record = loaded.unwrap_or_else(|error| {
@@ -169,7 +173,7 @@ impl SplitWatch {
         }
     }
 
-    /// Saves once more after `stop`.
+    /// Keeps saving the record of recoveries to disk as it changes, and saves it one last time after `stop` is cancelled.
     async fn keep_saved(&self, stop: &CancellationToken) {
         if !self.inputs.is_on_disk {
             return;

@@ -30,23 +30,24 @@ use crate::network::endpoint::observed::ObservedAddresses;
 use crate::network::endpoint::quic::WIRE_STREAMS_MAX_COUNT;
 use crate::network::interfaces::source_for;
 
-/// Pause between two looks at the member in use.
+/// Pause between two checks whether the member in use still serves.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Head start of each member before the next one is dialed too.
+/// Delay between dialing one member and dialing the next. Earlier dials continue meanwhile.
 const DIAL_STAGGER: Duration = Duration::from_millis(300);
 
 /// Pause before the members are dialed again.
 const REDIAL_PAUSE: Duration = Duration::from_millis(500);
 
-/// Time after a change of this machine's addresses in which silence is blamed on the change. QUIC moves the connection
-/// meanwhile, and requests in flight survive.
+/// For this long after this machine's addresses have changed, the tunnel does not leave an unresponsive member, because the
+/// change is the likely cause. QUIC migrates the connection meanwhile, and requests in flight survive.
 const MOVE_GRACE_PERIOD: Duration = Duration::from_secs(15);
 
 /// Time that a new local connection waits for a member.
 const MEMBER_WAIT: Duration = Duration::from_secs(10);
 
-/// Local connections at a time: the streams that a node allows, less the tunnel's own.
+/// The most concurrent local connections. Each takes one of the streams that a node allows, and the tunnel needs one stream for
+/// its hello and the reports.
 const CONNECTIONS_MAX_COUNT: usize = WIRE_STREAMS_MAX_COUNT as usize - 1;
 
 /// Pause between two reports that the tunnel is full.
@@ -66,11 +67,11 @@ pub enum TunnelEvent {
     Unreachable(String),
     /// This many local connections are open, and further ones wait.
     Full(usize),
-    /// The members or their addresses have changed. The ticket has no secret.
+    /// The members or their addresses have changed. Holds an updated ticket, without a secret.
     Members(ClientTicket),
 }
 
-/// The client's end.
+/// The client's end of a tunnel, which carries local TCP connections to a member.
 pub struct Tunnel {
     endpoint: ClientEndpoint,
     observed: Arc<ObservedAddresses>,
@@ -78,7 +79,7 @@ pub struct Tunnel {
     listen: SocketAddr,
     /// The connection that new local connections use.
     current: watch::Sender<Option<Connection>>,
-    /// One permit for each further local connection.
+    /// Limits the concurrent local connections. Each holds one permit.
     slots: Arc<Semaphore>,
     _accepting: AbortOnDropHandle<()>,
 }
@@ -104,7 +105,9 @@ impl Tunnel {
         })
     }
 
-    /// Keeps a member connected until the cluster refuses the key or is recovered. Only the first connection has a time limit.
+    /// Keeps the tunnel connected to a member, and moves to another when that one fails. Returns if the cluster refuses this
+    /// client's key, or if `aspen-node recover` has replaced the cluster. Only the first connection has a time limit,
+    /// `first_within`.
     pub fn run<'a>(
         &'a mut self,
         first_within: Duration,
@@ -131,7 +134,8 @@ impl Tunnel {
                     Trouble::Refused(reason) if self.ticket.secret.is_some() => {
                         return TunnelError::Refused(reason);
                     }
-                    // Such a member still answers stale reads, and says what is wrong.
+                    // Keep using a member without a leader until a better one is found. It still answers stale reads, and its
+                    // errors say what is wrong.
                     trouble @ Trouble::NoLeader => {
                         notify(TunnelEvent::Lost(member.node_id, trouble.to_string()));
                     }
@@ -187,8 +191,8 @@ impl Tunnel {
         Hello { cluster_id: self.ticket.cluster_id, secret: self.ticket.secret.clone(), listen: self.listen }
     }
 
-    /// This machine's addresses. iroh can learn of a change late, so those from which the kernel would send to the member
-    /// count too.
+    /// Returns this machine's addresses. iroh can learn of a change late, so the result also has the source addresses that the
+    /// kernel would now use to reach `member`.
     fn addresses(&self, member: &Member) -> BTreeSet<SocketAddr> {
         let used = self.ticket.members.iter().filter(|peer| peer.node_id == member.node_id);
         let sources = used.flat_map(|peer| &peer.info.addresses).filter_map(|addr| source_for(addr.ip()));
@@ -201,7 +205,8 @@ impl Tunnel {
             .collect()
     }
 
-    /// Only a member with a leader is believed: another one may have been removed.
+    /// Updates the ticket's list of members from the report of `member`. Only a member that has a leader is trusted, because one
+    /// without a leader may have been removed from the cluster.
     fn learn_members(&mut self, member: &Member, notify: &mut dyn FnMut(TunnelEvent)) {
         let Some((cluster_id, members)) = member.cluster().filter(|_| member.trouble().is_none()) else {
             return;
@@ -228,14 +233,15 @@ impl Tunnel {
         found.unwrap_or(Err(TunnelError::Unreachable(reasons)))
     }
 
-    /// Dials until a member is found that does better than the one in use.
+    /// Dials the members until it finds one to replace `used`. That is a member with a leader, or any member that admits this
+    /// client if `used` no longer answers.
     async fn find_better(
         &self,
         used: &Member,
         notify: &mut dyn FnMut(TunnelEvent),
     ) -> Result<Member, TunnelError> {
-        // Each set of refusals is told once, because a relay that comes and goes would repeat them. A node that has
-        // joined another cluster meanwhile is reported too.
+        // Notify the user only once for each set of relays that refuse this client, because a relay that keeps going down and up
+        // would repeat the message. Also notify the user if a node turns out to have joined another cluster.
         let mut reported = Vec::new();
         loop {
             let found = self.find(Some(used)).await;
@@ -278,7 +284,8 @@ impl Tunnel {
         let mut dials = dials.collect::<FuturesUnordered<_>>();
         let mut without_leader = None;
         loop {
-            // An election can end long before the dial to the dead leader does.
+            // Stop waiting for the other dials once the connected member has a leader. An election can end long before the dial
+            // to the dead leader times out.
             let elected = OptionFuture::from(without_leader.as_ref().map(recovery));
             let (node_id, dialed) = tokio::select! {
                 Some(()) = elected => break,
@@ -290,7 +297,8 @@ impl Tunnel {
             match dialed {
                 Ok(member) if member.trouble().is_none() => return Ok(member),
                 Ok(member) => without_leader = Some(member),
-                // All members judge a ticket alike. A key without one may be in the settings of some members only.
+                // With a ticket's secret, one refusal is final, because all members judge a ticket alike. Without a secret, keep
+                // trying, because the client's key may be in the settings of only some members.
                 Err(Trouble::Refused(reason)) if secret.is_some() => {
                     return Err(TunnelError::Refused(reason));
                 }
@@ -326,14 +334,15 @@ async fn recovery(member: &Member) {
     }
 }
 
-/// Closes the connection to a member. One that is stopping gets time for its last answers.
+/// Closes the connection to a member. If the member is stopping, it first gets time to answer the requests in flight.
 fn leave(member: Member) {
     if member.trouble() == Some(Trouble::Stopping) {
         tokio::spawn(async move { timeout(DRAIN_TIMEOUT, member.connection.closed()).await.ok() });
     }
 }
 
-/// Carries one local connection for each place. Further ones wait.
+/// Accepts local connections, and carries each through the tunnel while it holds a permit of `slots`. Further connections wait
+/// for a permit.
 async fn accept(listener: TcpListener, slots: Arc<Semaphore>, current: watch::Receiver<Option<Connection>>) {
     loop {
         let Ok((local, _)) = listener.accept().await else {
@@ -353,7 +362,8 @@ async fn accept(listener: TcpListener, slots: Arc<Semaphore>, current: watch::Re
 async fn carry(mut local: TcpStream, mut current: watch::Receiver<Option<Connection>>) -> Option<()> {
     local.set_nodelay(true).ok()?;
     let opened = async {
-        // The node learns of a stream by its first byte, so it could not end a silent one.
+        // Open the stream only once the program has sent something. The node learns of a stream by its first byte, so it could
+        // never close a stream without data.
         local.readable().await.ok()?;
         let is_open = |connection: &Option<Connection>| {
             connection.as_ref().is_some_and(|it| it.close_reason().is_none())
@@ -367,7 +377,8 @@ async fn carry(mut local: TcpStream, mut current: watch::Receiver<Option<Connect
         // A node may answer without reading the whole request, so an error here does not end the download.
         tokio::io::copy(&mut read, &mut send).await.ok();
         send.finish().ok();
-        // A program that does not read must not keep its place once the member is gone.
+        // End this local connection soon after the connection to the member has closed. Otherwise a program that does not read
+        // its reply would hold its permit forever.
         connection.closed().await;
         sleep(DRAIN_TIMEOUT).await;
     };

@@ -26,7 +26,8 @@ use super::member::{Member, Trouble};
 use crate::network::endpoint::close_endpoint;
 use crate::ticket::client::ClientTicket;
 
-/// Pause before the second dial. Both sides must first see the connections of the key's former process closed.
+/// Pause before a second dial, after the node has closed the first connection because an earlier process with this key still had
+/// one open. Both sides must first see those connections closed.
 const REDIAL_PAUSE_MS: u64 = 100;
 
 /// Largest reply, as in the client library.
@@ -47,7 +48,7 @@ pub struct DirectEndpoint {
 #[debug("DirectConnection({:?})", self.node_id())]
 pub struct DirectConnection {
     member: Arc<Member>,
-    /// The connection ends with its endpoint.
+    /// Keeps the endpoint alive, because dropping it would end the connection.
     _endpoint: ClientEndpoint,
 }
 
@@ -108,7 +109,7 @@ impl DirectEndpoint {
         let listen = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let hello = Hello { cluster_id: None, secret: None, listen };
         match Member::dial(&self.endpoint, peer, &hello).await {
-            // If the key still has a connection, the node closes both.
+            // If this key still has an older connection to the node, the node closes both that one and the new one. So dial once more.
             Err(Trouble::Closed(_)) => {
                 sleep(Duration::from_millis(REDIAL_PAUSE_MS)).await;
                 Member::dial(&self.endpoint, peer, &hello).await

@@ -19,7 +19,7 @@ use crate::ticket::node::public_key;
 /// Why a tunnel ends.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum TunnelError {
-    /// The system gives no socket.
+    /// The operating system could not open a socket.
     #[error("no socket can be opened: {0}")]
     Socket(String),
     /// The cluster does not admit the key.
@@ -28,7 +28,8 @@ pub enum TunnelError {
     /// No member answered at the start.
     #[error("no member of the cluster can be reached ({0})")]
     Unreachable(String),
-    /// This node has answered for a recovery of the cluster, and no member has answered for the cluster itself.
+    /// The node with this ID belongs to a cluster that `aspen-node recover` has split from the ticket's cluster, and no member
+    /// of the ticket's cluster has answered.
     #[error("the cluster was recovered: node {0} has a new cluster ID, and no old member answers")]
     Recovered(NodeId),
 }
@@ -42,7 +43,7 @@ pub(super) struct ClientEndpoint {
 }
 
 impl ClientEndpoint {
-    /// Opens one for the members of the ticket.
+    /// Opens an endpoint for connecting to the members that the ticket lists.
     pub(super) async fn bind(secret_key: SecretKey, ticket: &ClientTicket) -> Result<Self, TunnelError> {
         crypto_provider::choose_provider();
         netwatch::configure_client();
@@ -61,7 +62,8 @@ impl ClientEndpoint {
         } else {
             relays_of(&ticket.members).map(|url| reach::config(url, pass.as_ref())).collect()
         };
-        // Each stream has a window of its own. A common one would let programs that do not read block all others.
+        // Limit flow control for each stream, not for the whole connection. With a shared window, programs that do not read
+        // their replies would block all others.
         let quic = quic_builder(&LinkTimeouts::wan())
             .receive_window(VarInt::MAX)
             .max_concurrent_bidi_streams(VarInt::from_u32(0));
@@ -86,7 +88,8 @@ impl ClientEndpoint {
         }
     }
 
-    /// The refusals of relays. They end no tunnel, because a relay is not authenticated, and its node may lag.
+    /// Returns an explanation for each relay that refuses this client's key. Such a refusal does not end the tunnel, because a
+    /// relay is not authenticated, and the node that serves it may have an outdated state.
     pub(super) fn relay_refusals(&self) -> Vec<Cause> {
         let refusal = |url| Cause {
             observation: format!("the relay {url} does not admit this client's key"),
@@ -95,7 +98,8 @@ impl ClientEndpoint {
         self.relays.iter().flat_map(|mux| mux.refusing()).map(refusal).collect()
     }
 
-    /// A member's addresses as iroh must dial them.
+    /// Returns `info` in the form that iroh must dial. If the relay multiplexer is in use, its relay on loopback replaces the
+    /// member's relay.
     pub(super) fn dialable(&self, info: &NodeInfo) -> NodeInfo {
         self.relays.as_ref().map_or_else(|| info.clone(), |mux| mux.redirect(info))
     }

@@ -23,7 +23,7 @@ const DIAL_TIMEOUT_MS: u64 = 6_000;
 /// Time without a report, or without a leader, after which the client looks for another member.
 const TROUBLE_AFTER_MS: u64 = 5 * REPORT_INTERVAL_MS;
 
-/// Largest report: the addresses of all members.
+/// Size limit of a member's report. The largest report lists the addresses of all members.
 const REPORT_MAX_BYTES: u64 = 64 * 1024;
 
 /// A connected member. Dropping it closes the connection.
@@ -124,7 +124,7 @@ impl Member {
         self.connection.paths().iter().all(|path| path.is_relay())
     }
 
-    /// None while the member serves.
+    /// Returns why this member cannot serve the client, or `None` while it can.
     pub(super) fn trouble(&self) -> Option<Trouble> {
         let heard = self.heard.borrow();
         let is_old = |at: Instant| at.elapsed() > Duration::from_millis(TROUBLE_AFTER_MS);
@@ -135,7 +135,8 @@ impl Member {
         } else if is_old(heard.at) {
             Some(Trouble::Silent)
         } else {
-            // The second condition keeps a silent member from being taken for one without a leader.
+            // Return `NoLeader` only if a report has arrived since the last one with a leader (`at < heard.at`). Otherwise a
+            // member that has just stopped responding would be mistaken for one without a leader.
             heard.leader_at.is_none_or(|at| is_old(at) && at < heard.at).then_some(Trouble::NoLeader)
         }
     }
@@ -147,7 +148,7 @@ impl Drop for Member {
     }
 }
 
-/// QUIC's idle timeout limits the wait for a report.
+/// Reads the member's reports and publishes each. It needs no timeout, because QUIC's idle timeout limits the wait for a report.
 async fn read_reports(mut reports: RecvStream, heard_sender: watch::Sender<Heard>) {
     while let Ok(Some(len)) = next_len(&mut reports, REPORT_MAX_BYTES).await
         && let Ok(Report { has_leader, cluster, observed }) = read_rest(&mut reports, len).await

@@ -16,20 +16,23 @@ use super::member::Member;
 use super::{DRAIN_TIMEOUT, Hello, REPORT_INTERVAL_MS};
 use crate::network::endpoint::observed::ObservedAddresses;
 
-/// Pause between two rounds of asking the other members. Behind a symmetric NAT the connection stays relayed.
+/// Pause between two rounds of asking the other members for this client's public address. Behind a symmetric NAT the connection
+/// stays relayed, so the rounds never end.
 const ASK_INTERVAL_MS: u64 = 60_000;
 
-/// Reports that another member gets to find a direct path, if its connection began on a relay.
+/// The most report intervals that this client waits for another member to report its public address. If the connection to that
+/// member began on a relay, it needs this time to find a direct path.
 const REPORTS_MAX_COUNT: usize = 6;
 
-/// Keeps `observed` up to date while a member is in use.
+/// Keeps recording in `observed` the addresses under which members see this client, for as long as the tunnel uses the member `used`.
 pub(super) async fn learn_addresses(
     endpoint: &ClientEndpoint,
     observed: &ObservedAddresses,
     used: &Member,
     hello: &Hello,
 ) -> Infallible {
-    // A second connection to the member that was left would close the first one, with its requests in flight.
+    // Let the connection to the previous member drain before dialing the others. A second connection to that member would close
+    // the first one, and abort its requests in flight.
     let mut ask_at = Instant::now() + DRAIN_TIMEOUT;
     loop {
         sleep(Duration::from_millis(REPORT_INTERVAL_MS)).await;

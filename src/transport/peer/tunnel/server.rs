@@ -30,7 +30,7 @@ use crate::ticket::node::public_key;
 use crate::wire::frame::write_message;
 use crate::wire::messages::REFUSED;
 
-/// Members that a client is told of. It may call all of them when its own member fails.
+/// The most members that a report to a client lists. The client may dial all of them when the member that it uses fails.
 const MEMBERS_MAX_COUNT: usize = 16;
 
 /// The parts of a node that tunnels use.
@@ -38,7 +38,7 @@ const MEMBERS_MAX_COUNT: usize = 16;
 pub struct Tunnels {
     /// Redeems tickets, and knows whether there is a leader.
     pub service: Services,
-    /// The client port.
+    /// Passes each tunneled connection to the server of the client port.
     pub connections: mpsc::Sender<Tunneled>,
     /// Cancelled when the client port takes no more connections.
     pub stopping: CancellationToken,
@@ -122,7 +122,8 @@ impl TunnelServer {
             Some(client) => client,
             None => self.admit_new_key(key, secret, &tunnels.service).await?,
         };
-        // iroh would keep sending to where the older connection leads, so both have to go.
+        // If this key already has a connection, close both the old and the new one, and let the client dial again. Otherwise
+        // iroh would keep sending to the old connection's address.
         if !self.dialer.links.connections_of(key).is_empty() {
             let reason = "another connection with this key was opened";
             self.dialer.links.close_all_of(key, reason.as_bytes());
@@ -132,7 +133,8 @@ impl TunnelServer {
         Ok(Admitted { client, listen, reports })
     }
 
-    /// Looks for a key in the newest state, and otherwise redeems its ticket.
+    /// Admits a client whose key this node does not know yet. Looks the key up in the cluster's newest state, and redeems the
+    /// client's ticket if the key is not there.
     async fn admit_new_key(
         &self,
         key: PublicKey,
@@ -163,7 +165,7 @@ impl TunnelServer {
         let (Admitted { client, listen, reports }, key) = (admitted, public_key(&connection.remote_id()));
         let accept = async {
             while let Ok((send, recv)) = connection.accept_bi().await {
-                // A port that has stopped drops the stream, which ends it.
+                // If the client port has stopped, this send fails and drops the stream, which ends the stream for the client.
                 tunnels
                     .connections
                     .send(Tunneled { halves: (Box::new(recv), Box::new(send)), key, listen })
@@ -180,9 +182,9 @@ impl TunnelServer {
         metrics::gauge!("aspen_tunnels").decrement(1);
     }
 
-    /// Reports until the stream fails. The end of the stream sends the client to another member.
+    /// Sends periodic reports to the client until their stream fails. When that stream ends, the client moves to another member.
     async fn report(&self, connection: &Connection, mut reports: SendStream, service: &Services) {
-        // Reports overtake bulk, so that a busy tunnel does not look dead.
+        // Give the reports priority over the tunneled data, so that a busy tunnel does not look dead to the client.
         reports.set_priority(1).ok();
         let mut reported = None;
         loop {

@@ -1,14 +1,12 @@
-//! The asking end of a stream: whatever many tasks ask of one node goes to it together.
+//! The sending end of a stream of requests. It batches the requests that many tasks send to one node.
 //!
-//! What is queued while a message is on its way goes into the next one, and answers come back the same
-//! way: under load, one packet carries what many clients ask. Each request has a number, which its
-//! answer bears.
+//! Requests that are queued while a message is being sent go into the next message, and answers are batched in the same way. So
+//! under load, one packet carries the requests of many clients. Each request has a number, which its answer repeats.
 //!
 //! # Invariants
-//! - A message holds at most `FORWARD_BATCH_MAX_COUNT` requests and, but for its last one,
-//!   `FORWARD_BATCH_MAX_BYTES`.
-//! - A request that was never handed to the stream is called undelivered; any other without an answer
-//!   may have been delivered.
+//! - A message holds at most `FORWARD_BATCH_MAX_COUNT` requests. Without its last request, it holds at most `FORWARD_BATCH_MAX_BYTES`.
+//! - A request that was never written to the stream is reported as undelivered. Any other request without an answer may have
+//!   been delivered.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard};
@@ -38,8 +36,8 @@ struct Queued<Q, A> {
 }
 
 impl<Q: RpcMessage + Payload, A: RpcMessage> RequestStream<Q, A> {
-    /// Takes requests for a stream to a node while it is still being opened. While the stream is blocked, twice `queued_max_count`
-    /// requests can stay in memory after their callers have gone.
+    /// Starts sending to a node on the stream that `opened` yields. Requests can be queued before the stream is open. While the
+    /// stream is blocked, up to twice `queued_max_count` requests can stay in memory after their callers have given up.
     pub(crate) fn open(
         node_id: NodeId,
         queued_max_count: usize,
@@ -78,7 +76,7 @@ impl<Q: RpcMessage + Payload, A: RpcMessage> RequestStream<Q, A> {
     }
 }
 
-/// Who waits for which number.
+/// The callers that wait for an answer, by the number of their request.
 struct Waiting<A>(Mutex<HashMap<u64, oneshot::Sender<Result<A, ForwardError>>>>);
 
 impl<A> Waiting<A> {
@@ -87,7 +85,8 @@ impl<A> Waiting<A> {
     }
 }
 
-/// Serves the queue until the connection ends, and then tells all who wait.
+/// Sends the queued requests and delivers their answers until the connection ends. Then returns an error to each caller that
+/// still waits.
 async fn run<Q: RpcMessage + Payload, A: RpcMessage>(
     node_id: NodeId,
     opened: impl Future<Output = Result<(SendStream, RecvStream), String>>,
@@ -112,8 +111,8 @@ async fn run<Q: RpcMessage + Payload, A: RpcMessage>(
     }
 }
 
-/// Sends what is queued, as it comes. Returns why it ended; what it has taken from the queue and not sent stays in
-/// `taken`.
+/// Sends the queued requests in batches as they arrive, and returns why it stopped. Requests that it has taken from the queue
+/// but not sent stay in `taken`.
 async fn send_all<Q: RpcMessage + Payload, A>(
     queue: &mut mpsc::Receiver<Queued<Q, A>>,
     taken: &mut Vec<Queued<Q, A>>,
@@ -148,7 +147,7 @@ async fn send_all<Q: RpcMessage + Payload, A>(
     "this node is stopping".to_owned()
 }
 
-/// Hands answers to those who wait for them. Returns why it ended.
+/// Passes each answer to the caller that waits for it. Returns why the stream of answers ended.
 async fn receive_all<A: RpcMessage>(
     mut answers: wire::Receiver<Numbered<A>>,
     waiting: &Waiting<A>,

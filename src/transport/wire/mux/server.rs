@@ -1,11 +1,11 @@
-//! The answering end of a stream.
+//! The answering end of a stream of requests. It runs the requests concurrently, and sends their answers in batches.
 //!
 //! # Invariants
-//! - The requests of one stream that are in flight stay within a given number and size, apart from the message that
-//!   reached the limit.
-//! - A message of answers holds at most `FORWARD_BATCH_MAX_COUNT` and, but for its last one,
-//!   `FORWARD_BATCH_MAX_BYTES` of what was read. It is taken within
-//!   `WIRE_ANSWER_TIMEOUT_MS`, or the stream is given up.
+//! - The requests of one stream that are in flight stay within a given number and size. Only the message that reaches the limit
+//!   may exceed it.
+//! - A message holds at most `FORWARD_BATCH_MAX_COUNT` answers. Without its last answer, it holds at most
+//!   `FORWARD_BATCH_MAX_BYTES` of read data.
+//! - If the peer does not accept a message within `WIRE_ANSWER_TIMEOUT_MS`, the stream is abandoned.
 
 use std::pin::pin;
 use std::sync::atomic::AtomicUsize;
@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_millis(WIRE_ANSWER_TIMEOUT_MS);
 /// The memory of a request in flight, beside its payload.
 const REQUEST_OVERHEAD_BYTES: usize = 2 * 1024;
 
-/// Answers the requests of a stream side by side, until it ends and all are answered.
+/// Runs the requests of a stream concurrently and sends their answers, until the stream has ended and all are answered.
 pub(crate) async fn serve<Q: Payload, A: RpcMessage + Payload, F: Future<Output = A>>(
     messages: impl Stream<Item = Numbered<Q>>,
     answers: mpsc::Sender<Numbered<A>>,
@@ -62,7 +62,7 @@ pub(crate) async fn serve<Q: Payload, A: RpcMessage + Payload, F: Future<Output 
                     bytes += next.1.payload_bytes();
                     batch.push(next);
                 }
-                // The requests in work rest meanwhile, and hold what they hold.
+                // The send has a timeout, because the requests in flight are not polled while it waits, and keep their resources.
                 let sent = tokio::time::timeout(TIMEOUT, answers.send(Numbered(batch))).await;
                 let sent = sent.map_err(|_| StreamError::NotTaken(WIRE_ANSWER_TIMEOUT_MS))?;
                 sent.map_err(|error| StreamError::Send(error.to_string()))?;

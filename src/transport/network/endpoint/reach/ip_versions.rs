@@ -1,10 +1,10 @@
 //! The UDP sockets of the peer port. iroh needs one for each IP version.
 //!
-//! Either wildcard address means both IP versions. The default can therefore stay `0.0.0.0`, which keeps a node on IPv4
-//! after a downgrade to 0.1.2.
+//! Both wildcard addresses, `0.0.0.0` and `[::]`, mean IPv4 and IPv6 together. So the default address can remain `0.0.0.0`, with
+//! which a node still listens on IPv4 after a downgrade to release 0.1.2.
 //!
 //! # Invariants
-//! - Any other address gets one socket, at exactly that address.
+//! - An address that is not a wildcard gets one socket, at exactly that address.
 //! - A wildcard works on a machine without IPv6.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};

@@ -21,7 +21,8 @@ use crate::ticket::node::{endpoint_addr, public_key};
 use crate::wire::frame::{StreamError, next_len, read_rest, write_message};
 use crate::wire::messages::{self, ALPN_NAME, PEER_ADDRESSES_MAX_COUNT};
 
-/// A name that is polled. It keeps a lookup that has timed out, so that a slow resolver costs one thread.
+/// A host name that is resolved repeatedly. A lookup that has timed out is kept for the next attempt, so that a slow resolver
+/// takes only one thread.
 pub struct PolledName {
     /// The name.
     pub name: HostName,
@@ -40,7 +41,7 @@ impl PolledName {
     }
 }
 
-/// Makes calls by name from this node's endpoint.
+/// Calls nodes that are known only by host name, from this node's endpoint.
 #[derive(Clone)]
 pub struct Caller {
     iroh: Endpoint,
@@ -62,10 +63,11 @@ impl Caller {
         public_key(&self.iroh.id())
     }
 
-    /// The nodes that answer at the addresses of a name: at least one, and possibly this one. Their keys are unverified.
+    /// Finds the nodes that answer at the addresses of a host name. The list has at least one node, and may include this node.
+    /// Their keys are unverified.
     ///
     /// # Errors
-    /// Why none answers, as a phrase that follows the name.
+    /// Why no node answers, as a phrase to be printed after the host name.
     pub fn find<'a>(&'a self, polled: &'a mut PolledName) -> BoxFuture<'a, Result<Vec<NodeInfo>, String>> {
         Box::pin(async move {
             let resolved = resolve(&polled.name, &mut polled.lookup).await;
@@ -107,10 +109,10 @@ impl Caller {
         })
     }
 
-    /// Sends one request, and returns the answer of a node that has proved the secret.
+    /// Sends one request to `node`, and returns the answer if it comes with a valid proof of the cluster secret.
     ///
     /// # Errors
-    /// Why there is no such answer, as a phrase that follows the node's name.
+    /// Why there is no such answer, as a phrase to be printed after the node's name.
     pub fn call<'a>(&'a self, node: &'a NodeInfo, request: Request) -> BoxFuture<'a, Result<Answer, String>> {
         Box::pin(async move {
             let addr = endpoint_addr(node).ok_or("presents an invalid key")?;

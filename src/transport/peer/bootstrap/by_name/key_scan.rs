@@ -24,7 +24,8 @@ use crate::wire::messages::ALPN_NAME;
 /// (RFC 8305).
 const OTHER_VERSION_TIMEOUT_MS: u64 = 250;
 
-/// Scans the addresses of one name. An IP version that does not answer is left out if the other one does.
+/// Asks each address of one host name for its node's key. If a node answers over IPv4 but none over IPv6, or the reverse, the
+/// addresses of the unresponsive IP version are left out.
 pub(super) async fn scan_all(
     addresses: Vec<SocketAddr>,
     timeout: Duration,
@@ -70,8 +71,8 @@ fn client_config(recorder: Arc<KeyRecorder>) -> noq::ClientConfig {
     noq::ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).expect("ring has QUIC's cipher suite")))
 }
 
-/// Claims to have a raw public key, because iroh otherwise ends the handshake at once. The scan aborts before the key
-/// must be sent.
+/// The scan's TLS client identity, which has no key. It claims to have a raw public key, because iroh otherwise ends the
+/// handshake at once. The scan aborts before the key must be sent.
 #[derive(Debug)]
 struct NoRawKey;
 

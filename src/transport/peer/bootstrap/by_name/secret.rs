@@ -44,7 +44,8 @@ impl ClusterSecret {
         Self(hmac::Key::new(hmac::HMAC_SHA256, secret))
     }
 
-    /// Sixteen bits by which members compare their secrets. They are too few to confirm a guess.
+    /// Returns a 16-bit fingerprint of the secret, by which members check that they have the same secret. Sixteen bits are too
+    /// few for an attacker to confirm a guessed secret.
     pub fn check(&self) -> u16 {
         u16::from_be_bytes(
             *hmac::sign(&self.0, b"check").as_ref().first_chunk().expect("SHA-256 has 32 bytes"),

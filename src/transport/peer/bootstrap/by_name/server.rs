@@ -40,7 +40,8 @@ impl NameServer {
         Self { secret, handler, refusals: Mutex::default() }
     }
 
-    /// Serves one connection, and returns whether its caller proved the secret. `slot` is dropped once it has.
+    /// Serves one connection, and returns whether its caller proved the secret. `slot` is the connection's permit among the
+    /// limited handshakes, and is released as soon as the secret is proved.
     pub(crate) async fn serve<S>(&self, connection: &Connection, slot: S) -> bool {
         let Some((mut send, request)) = read_request(connection).await else {
             connection.close(VarInt::from_u32(0), b"no valid request");
@@ -76,7 +77,7 @@ impl NameServer {
     }
 }
 
-/// Closes a connection to a node that has no secret.
+/// Closes an incoming connection, with the reason that this node has no cluster secret.
 pub(crate) fn refuse(connection: &Connection) {
     connection.close(VarInt::from_u32(NO_SECRET), SECRET_IS_MISSING.as_bytes());
 }

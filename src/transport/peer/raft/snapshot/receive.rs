@@ -21,14 +21,15 @@ use crate::peer::handlers::Handlers;
 use crate::wire::messages::{InstallSnapshot, OfferAnswer, OfferGrowing, SnapshotRpcMessage};
 use crate::wire::raft::SnapshotReply;
 
-/// Disk space that each byte of a snapshot takes until it is installed: the snapshot, and a database made of
-/// it.
+/// Bytes of disk space that are needed for each byte of a snapshot until it is installed. They hold the snapshot's file and the
+/// database that is built from it.
 const DISK_BYTES_PER_SNAPSHOT_BYTE: u64 = 3;
 
 /// Receives a snapshot, has Raft install it, and answers the leader.
 pub(crate) async fn serve(handlers: Handlers, mut check: LeaderCheck, request: SnapshotRpcMessage) {
     let warn = |reason: &String| {
-        // A lack of disk space has a finding, which is logged once however often the leader tries.
+        // Do not warn if the disk lacks space. That is already reported as a finding, which is logged only once however often
+        // the leader retries.
         if handlers.disk.refusal(std::time::Instant::now()).is_none() {
             tracing::warn!("a snapshot from the leader was not installed: {reason}");
         }
@@ -45,8 +46,8 @@ pub(crate) async fn serve(handlers: Handlers, mut check: LeaderCheck, request: S
         SnapshotRpcMessage::OfferGrowing(WithChannels {
             inner: OfferGrowing(header), tx, mut rx, ..
         }) => {
-            // The snapshot may be far smaller than its announced limit, so drop the offer instead of refusing it. The
-            // leader then offers it again with its exact length.
+            // If the announced upper limit does not fit on the disk, the finished snapshot may still fit. So drop the offer
+            // without a reply instead of refusing it. The leader then offers the snapshot again with its exact length.
             if header.len > handlers.reader.spare_disk_bytes() / DISK_BYTES_PER_SNAPSHOT_BYTE {
                 return;
             }
@@ -71,7 +72,8 @@ async fn receive_all(
     install(handlers, Length::Exactly(header.len), header, chunks, incoming).await
 }
 
-/// Answers an offer. A snapshot that still grows has no checksum.
+/// Answers the offer of a snapshot: receives the part that this node lacks, and installs the snapshot. `checksum` is `None` if
+/// the leader is still writing the snapshot.
 async fn receive_rest(
     handlers: &Handlers,
     check: &mut LeaderCheck,
@@ -147,7 +149,8 @@ async fn install(
     if let Err(reason) =
         receive_chunks(length, arriving(chunks), &mut incoming, |bytes| preparation.step(bytes)).await
     {
-        // The next transfer waits for `incoming`, and then needs the database's space.
+        // Discard the partly built database before `incoming` is dropped. The next transfer starts as soon as `incoming` is
+        // gone, and needs that disk space.
         preparation.end().await;
         return Err(reason);
     }
