@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The origin of a connection. The limit for one source counts all connections of the same origin.
+/// Where a connection comes from. Connections with the same `Source` count against the same per-source limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Source {
     /// An IPv4 address, or an IPv6 /64 network, because a machine can take any address in its IPv6 network.
@@ -28,7 +28,7 @@ impl Source {
     }
 }
 
-/// Keeps the upper 64 bits of an address, which are the network that a site is assigned.
+/// Returns the /64 network of an IPv6 address, by zeroing its lower 64 bits. A site is assigned a whole such network.
 fn network(ip: Ipv6Addr) -> Ipv6Addr {
     Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64)
 }
@@ -45,7 +45,7 @@ pub struct ConnectionLimit {
 /// The number of slots that each source holds. A source that holds none has no entry.
 type Taken = Mutex<HashMap<Source, usize>>;
 
-/// A permit for one more connection, which is not yet counted against a source.
+/// A connection slot that counts against the total limit, but is not yet assigned to a source.
 pub type Permit = OwnedSemaphorePermit;
 
 /// A slot that one source holds. Dropping it frees the slot.
@@ -117,8 +117,7 @@ fn lock(taken: &Taken) -> MutexGuard<'_, HashMap<Source, usize>> {
     taken.lock().expect("no code panics while it holds this lock")
 }
 
-/// Pause after a failed accept. The cause is a lack of file descriptors or memory, so an immediate retry
-/// would fail as well.
+/// Pause after a failed `accept`. Such a failure means a lack of file descriptors or memory, so an immediate retry would fail too.
 pub const ACCEPT_RETRY_MS: u64 = 100;
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ pub const PASSWORD_MAX_BYTES: usize = 1024;
 pub struct Declared {
     /// The users, by name.
     pub users: BTreeMap<String, DeclaredUser>,
-    /// The users that are left out of `users`, each with its password file, which is missing or empty.
+    /// The users that were left out of `users` because their password file is missing or empty. Maps each name to that file's path.
     pub skipped: BTreeMap<String, PathBuf>,
     /// The roles, by name.
     pub roles: BTreeMap<String, DeclaredRole>,
@@ -40,16 +40,16 @@ pub struct DeclaredUser {
     /// The user's password. If it is `None`, a new user has no password, and an existing user keeps its
     /// current one.
     pub password: Option<Password>,
-    /// The names of its roles.
+    /// The names of the user's roles.
     pub roles: BTreeSet<String>,
 }
 
 /// The permissions that the settings declare for one role.
 #[derive(Clone, Debug, Default)]
 pub struct DeclaredRole {
-    /// The prefixes that it may read.
+    /// The key prefixes that the role may read.
     pub read: BTreeSet<String>,
-    /// The prefixes that it may write.
+    /// The key prefixes that the role may write.
     pub write: BTreeSet<String>,
 }
 
@@ -70,10 +70,10 @@ pub enum PasswordError {
 }
 
 impl Password {
-    /// Checks a password.
+    /// Validates `text` as a password.
     ///
     /// # Errors
-    /// If a login with this password would be refused, or if it contains a control character.
+    /// If `text` contains a control character, or if a login would refuse it because it is too long or begins like a client token.
     pub fn new(text: &str) -> Result<Self, PasswordError> {
         if text.contains(char::is_control) {
             Err(PasswordError::NotOneLine)

@@ -1,8 +1,7 @@
-//! Decides which tokens and keys this node admits: those in its settings, and those in the cluster's
-//! replicated list of clients.
+//! Decides which tokens and public keys this node accepts: those in its settings, and those in the cluster's replicated client list.
 //!
 //! # Invariants
-//! A node that started with a token requires one until it exits. A reload cannot turn that requirement off.
+//! A node that started with a token requires one until it exits. Reloading the settings cannot turn that requirement off.
 
 pub mod connection_limit;
 pub mod declared;
@@ -35,7 +34,7 @@ pub const CLIENT_TOKEN_PREFIX: &str = "aspentoken";
 pub struct Configured {
     /// The node's own token, and a second one while the token is being rotated.
     pub tokens: Vec<HttpToken>,
-    /// The clients of `client_keys`.
+    /// The clients that the setting `client_keys` admits by their public keys.
     pub clients: Vec<Arc<Client>>,
     /// The users and roles that the node must create in the cluster.
     pub declared: Arc<Declared>,
@@ -52,10 +51,10 @@ struct Inner {
     /// A copy of the setting `auth_enabled`, so that an anonymous request takes no lock.
     needs_auth: AtomicBool,
     configured: Mutex<Configured>,
-    /// The most recent declared users and roles that were found to exist in the cluster, with all their grants.
+    /// The latest `Declared` settings whose users, roles and grants were all found in the cluster. Set by `note_ensured`.
     ensured: Mutex<Weak<Declared>>,
     reader: OnceLock<StateReader>,
-    /// A cache of the cluster's clients, with the revision of users and roles at which they were read.
+    /// A cache of the cluster's client list, with the auth revision (the version of users, roles and clients) at which it was read.
     replicated: Mutex<(u64, Arc<[Arc<Client>]>)>,
 }
 
@@ -107,33 +106,34 @@ impl AccessList {
         self.0.needs_token
     }
 
-    /// Whether the settings demand authentication, which the cluster may not have turned on yet.
+    /// Whether the setting `auth_enabled` is on. The cluster may not have turned authentication on yet.
     pub fn needs_auth(&self) -> bool {
         self.0.needs_auth.load(Ordering::Relaxed)
     }
 
-    /// Whether the settings demand authentication, and the cluster has it off.
+    /// Whether the setting `auth_enabled` is on, but the cluster has not turned authentication on yet.
     pub fn awaits_auth(&self) -> bool {
         self.needs_auth() && !self.0.reader.get().is_some_and(|reader| reader.auth_mark().is_enabled)
     }
 
-    /// Whether the users, roles and grants of the current settings are yet to be created.
+    /// Whether the settings declare users, roles or grants that this node has not yet confirmed to exist in the cluster.
     pub fn awaits_users(&self) -> bool {
         let declared = self.declared();
         !declared.is_empty() && !lock(&self.0.ensured).ptr_eq(&Arc::downgrade(&declared))
     }
 
-    /// Records that all users, roles and grants of `declared` exist.
+    /// Records that all users, roles and grants of `declared` exist in the cluster.
     pub fn note_ensured(&self, declared: &Arc<Declared>) {
         *lock(&self.0.ensured) = Arc::downgrade(declared);
     }
 
-    /// The users and roles of this node's settings. Each reload makes a new `Arc`.
+    /// Returns the users and roles that this node's settings declare. Each reload creates a new `Arc`, so callers can detect a
+    /// reload by comparing pointers.
     pub fn declared(&self) -> Arc<Declared> {
         lock(&self.0.configured).declared.clone()
     }
 
-    /// The first of the node's own tokens, of which there are two during a rotation. It must not be logged or sent.
+    /// Returns the node's own token, or the first of its two tokens during a rotation. The token must not be logged or sent.
     pub fn node_token(&self) -> Option<String> {
         let header = lock(&self.0.configured).tokens.first()?.header();
         header.strip_prefix("Bearer ").map(str::to_owned)
@@ -161,8 +161,8 @@ impl AccessList {
         self.replicated().iter().find(|client| *client.ticket_hash == hash.0).cloned()
     }
 
-    /// Returns the hashes of the clients' tickets that have not expired. Used tickets are included, so that
-    /// their holders can get an error that says what happened.
+    /// Returns the hashes of all unexpired client tickets (one-time invitations). Tickets that were already used are included,
+    /// so that their holders can get an error that says what happened.
     pub fn unexpired_tickets(&self) -> Vec<SecretHash> {
         let clients = self.replicated();
         let now_ms = self.now_ms();
@@ -170,7 +170,7 @@ impl AccessList {
         invited.filter_map(|client| client.ticket_hash[..].try_into().ok().map(SecretHash)).collect()
     }
 
-    /// The clients of this node's settings.
+    /// Returns the clients that this node's settings list, without those in the cluster's replicated list.
     pub fn configured(&self) -> Vec<Arc<Client>> {
         lock(&self.0.configured).clients.clone()
     }

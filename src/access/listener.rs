@@ -6,12 +6,12 @@ use std::net::{Ipv4Addr, SocketAddr};
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpSocket};
 
-/// Maximum number of connections that wait to be accepted. The default of 128 overflows when the clients of a
-/// dead member all arrive at once, and each client whose attempt is dropped waits a second before it retries.
+/// The listen backlog: the maximum number of connections that wait to be accepted. The default of 128 overflows when all clients
+/// of a dead member reconnect at once. Each dropped attempt costs its client a second before the retry.
 pub(crate) const BACKLOG_MAX_COUNT: u32 = 4_096;
 
-/// Opens a socket for clients. `[::]` serves all IP versions that the machine has, and shows IPv4 callers at IPv4-mapped
-/// addresses. `0.0.0.0` serves only IPv4.
+/// Opens a listening TCP socket for clients. `[::]` accepts both IPv4 and IPv6, as far as the machine supports them, and IPv4
+/// clients then appear with IPv4-mapped addresses. `0.0.0.0` accepts only IPv4.
 ///
 /// # Errors
 /// If the address cannot be used.

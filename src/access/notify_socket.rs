@@ -8,13 +8,14 @@ use std::{env, io};
 
 use aspen_client::printable;
 
-/// The variable in which the service manager names its socket. A leading `@` stands for the abstract namespace.
+/// The environment variable that holds the address of the service manager's notification socket. A leading `@` means the
+/// abstract namespace.
 pub const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
 
-/// Sends fields such as `READY=1`, each on one line. Without a service manager it does nothing.
+/// Sends fields such as `READY=1` to the service manager, one per line. Does nothing if `NOTIFY_SOCKET` is not set.
 ///
 /// # Errors
-/// If the socket cannot be reached.
+/// If the service manager's socket cannot be reached.
 pub fn send(fields: &[impl ToString]) -> io::Result<()> {
     let Some(socket) = env::var_os(NOTIFY_SOCKET) else { return Ok(()) };
     let address = match socket.as_bytes().strip_prefix(b"@") {

@@ -6,14 +6,13 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// File descriptors that are reserved for other uses than client connections: health probes, the relay (where
-/// a connection takes two until it is admitted), and 1,024 for log segments, databases, snapshots, peers and
-/// the runtime.
+/// Number of file descriptors that client connections may not use. They are kept for health probes, for the relay (two per
+/// connection until it is admitted), and 1,024 for log segments, databases, snapshots, peers and the runtime.
 const RESERVED_COUNT: usize =
     HTTP_PROBES_MAX_COUNT + RELAY_CLIENTS_MAX_COUNT + 2 * RELAY_ARRIVALS_MAX_COUNT + 1_024;
 
-/// The node warns if its limit on open files is below this number. Unauthenticated connections can take half
-/// of the descriptors that are left for clients.
+/// The node warns if its open file limit is below this number. Of the 4,096 descriptors that this leaves for clients,
+/// unauthenticated connections can take half.
 const OPEN_FILES_MIN_COUNT: u64 = RESERVED_COUNT as u64 + 4_096;
 
 /// Returns how many client connections the node accepts: as many as its limit on open files allows, up to
@@ -44,13 +43,12 @@ pub fn raise_limit() {
 /// each node of the largest Kubernetes cluster.
 pub const HTTP_CONNECTIONS_MAX_COUNT: usize = 32_768;
 
-/// Maximum number of extra connections that are accepted when all other slots are taken, so that health probes are still
-/// answered. Each serves one request. If these slots are full too, a new connection closes the oldest extra one. A probe takes a
-/// millisecond, so the oldest has long had its answer.
+/// Maximum number of extra connections that are accepted beyond the connection limit, so that health probes are still answered.
+/// Each serves one request. If these slots are full too, the node closes the oldest extra connection to accept a new one. A
+/// probe takes only a millisecond, so the oldest was answered long ago.
 pub const HTTP_PROBES_MAX_COUNT: usize = 64;
 
-/// Maximum number of admitted connections to the relay that a node serves. Each node and each client needs
-/// one.
+/// Maximum number of admitted connections to this node's relay server. Each node and each client that uses the relay needs one.
 pub const RELAY_CLIENTS_MAX_COUNT: usize = 256;
 
 /// Maximum number of relay connections that are not admitted yet: callers that are proving their key, the

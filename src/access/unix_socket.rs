@@ -17,8 +17,8 @@ use tokio::task::spawn_blocking;
 
 use crate::listener::BACKLOG_MAX_COUNT;
 
-/// If no client connects for this long, the node checks that the socket's file still exists. Clients retry
-/// for longer than that.
+/// Time without a new connection after which the node checks that its socket file still exists. Clients retry for longer than
+/// this, so they survive a deleted file being created again.
 const FILE_CHECK_INTERVAL_MS: u64 = 1_000;
 
 /// A listening socket. Dropping it removes its file.
@@ -27,8 +27,7 @@ pub struct SocketFile {
     listener: UnixListener,
     settings: Settings,
     file_id: FileId,
-    /// The error that was last logged when the deleted socket file could not be created again. It is kept so that the same error
-    /// is not logged at each check.
+    /// The last logged error from trying to recreate a deleted socket file. Kept so that the same error is not logged at every check.
     logged: Option<String>,
 }
 
@@ -59,7 +58,7 @@ pub enum SocketError {
         "its group cannot be set: {0}; add the node's user to unix_socket_group, or set Group= in its systemd unit"
     )]
     Group(io::Error),
-    /// The file system ignored the requested mode, and the file's actual mode admits more users.
+    /// The file system ignored the requested mode, and the socket file's actual mode (the field) gives access to more users.
     #[error(
         "its file system ignores unix_socket_mode, and shows mode {0:04o}; set unix_socket to a path below /run"
     )]
@@ -80,11 +79,11 @@ impl SocketFile {
         spawn_blocking(move || Self::create(settings)).await.map_err(io::Error::from)?
     }
 
-    /// Checks for a group or a file that would make [`SocketFile::listen`] fail, and changes nothing. A
-    /// missing directory is accepted, because systemd creates it when the node starts. This function blocks.
+    /// Checks the settings for [`SocketFile::listen`] without creating anything. A missing directory is accepted, because
+    /// systemd creates it when the node starts. This function blocks.
     ///
     /// # Errors
-    /// If the group is unknown, or another kind of file has the path.
+    /// If `group` is unknown, or a file that is not a socket exists at `path`.
     pub fn check(path: &Path, group: Option<&str>) -> Result<(), SocketError> {
         group.map(group_id).transpose()?;
         match fs::symlink_metadata(path) {
