@@ -1,4 +1,4 @@
-//! Who sends a request, and what the sender may do.
+//! Authentication and authorization: identifies the sender of a request, and decides what the sender may do.
 
 pub(crate) mod audit;
 pub(crate) mod authenticate;

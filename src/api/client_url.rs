@@ -10,14 +10,14 @@ use serde::{Deserialize, Deserializer};
 /// Longest name in the DNS.
 const HOST_NAME_MAX_BYTES: usize = 253;
 
-/// A URL of the client port, as clients of etcd take it: a scheme, a host and a port.
+/// A URL at which clients reach a node, in the form that etcd's clients accept: only a scheme, a host and a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientUrl {
     text: String,
     host: String,
 }
 
-/// A host name that requests may be addressed to, in lower case, or `*` for all.
+/// A lowercase host name that this node accepts as the target host of a request, or `*` to accept any.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AllowedHost(String);
 
@@ -27,13 +27,13 @@ pub enum ParseClientUrlError {
     /// The scheme is missing, or is neither `http` nor `https`.
     #[error("the URL must begin with http:// or https://")]
     Scheme,
-    /// Its host is malformed.
+    /// The URL's host is missing or malformed.
     #[error("the URL must have a valid host name or IP address")]
     Host,
     /// The port is missing or invalid. gRPC clients do not agree on a default port.
     #[error("the URL must have a port from 1 to 65535")]
     Port,
-    /// Its host is 0.0.0.0 or `[::]`.
+    /// The URL's host is the wildcard address `0.0.0.0` or `[::]`.
     #[error("the URL has a wildcard address, which no client can connect to")]
     Wildcard,
     /// The URL has a user, a path, a query or a fragment, which etcd's clients do not accept.
@@ -52,7 +52,7 @@ impl ClientUrl {
         &self.text
     }
 
-    /// The URL's host, as a name that requests may be addressed to.
+    /// Returns the URL's host as an `AllowedHost`, which accepts requests addressed to that host.
     pub fn host(&self) -> AllowedHost {
         AllowedHost::new(&self.host)
     }
@@ -84,7 +84,8 @@ impl AllowedHost {
         Self(name.trim_end_matches('.').to_ascii_lowercase())
     }
 
-    /// Whether it allows a host name, which is given without a port.
+    /// Whether this entry matches the host `name`, which must not include a port. Case and trailing dots are ignored, and `*`
+    /// matches any name.
     pub fn allows(&self, name: &str) -> bool {
         self.0 == "*" || self.0.eq_ignore_ascii_case(name.trim_end_matches('.'))
     }
@@ -100,7 +101,7 @@ impl FromStr for AllowedHost {
 }
 
 fn is_host_name(text: &str) -> bool {
-    // Names of containers may have underscores.
+    // Underscores are allowed, because container names may have them.
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
     let is_label = |label: &str| !label.is_empty() && label.bytes().all(is_allowed);
     text.len() <= HOST_NAME_MAX_BYTES && text.strip_suffix('.').unwrap_or(text).split('.').all(is_label)

@@ -1,11 +1,11 @@
 //! Remembers the client URLs that each member has last advertised.
 //!
 //! The URLs are not in the Raft log, because older builds must be able to read its membership entries. Instead, each node lists
-//! its URLs in the report that it gives the other members. They save the URLs in a file, so that they still know them while that
-//! node is down.
+//! its URLs in the status report that it gives the other members. Those members save the URLs in a file, so that they still know
+//! them while that node is down.
 //!
 //! # Invariants
-//! Only the member list depends on the file. If the file is lost or corrupt, the members are asked again.
+//! Only etcd's `MemberList` depends on the file. If the file is lost or corrupt, the URLs are fetched from the members again.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,10 +19,10 @@ use aspen_service::Services;
 use aspen_store::files::disk::{RealDisk, replace_public_file};
 use futures::future::BoxFuture;
 
-/// The file in the data directory. It exists only if a member advertises URLs.
+/// Name of the file in the data directory that saves the members' client URLs. It exists only if a member advertises URLs.
 const FILE_NAME: &str = "client-urls.json";
 
-/// Pause between two checks whether the file is up to date.
+/// Pause between two checks whether the members' client URLs have changed and must be saved again.
 const CHECK_INTERVAL_MS: u64 = 1_000;
 
 /// The client URLs that each member advertises. Members that advertise nothing have no entry.
@@ -40,7 +40,8 @@ impl ClientUrls {
         reported.or_else(|| self.0.get()?.get(&node_id).cloned()).unwrap_or_default()
     }
 
-    /// Reads the file, and then keeps it up to date. It ends only if a thread panics.
+    /// Loads the saved client URLs from `data_dir`, and then rewrites their file whenever the members' URLs change. The future
+    /// completes only if a blocking task panics.
     pub fn keep_saved<'a>(
         &'a self,
         services: &'a Services,

@@ -1,6 +1,8 @@
-//! Polls what open streams depend on, once for all of them: permissions, the leader, and readiness.
+//! Polls the node state that open streams depend on: permissions, contact with a leader, and readiness. One task polls for all
+//! streams.
 //!
-//! A silent stream therefore needs no timer. It wakes only if one of these has changed, or while there is no leader.
+//! An idle stream therefore needs no timer of its own. It wakes only when that state changes, or at each poll while there is no
+//! leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,11 +14,12 @@ use tokio::sync::watch;
 
 use crate::{ApiState, Shared};
 
-/// Time between two polls, and so about the longest that an idle stream takes to notice a revocation which this node has applied.
+/// Time between two polls of permissions, leader contact and readiness. An idle stream therefore notices a revocation within
+/// about this long after this node has applied it.
 const CONDITIONS_INTERVAL_MS: u64 = 1_000;
 
-/// Number of polls in a row without a leader after which a stream that requires a leader is ended. An election takes less time
-/// than that.
+/// A stream that requires a leader is ended once this many consecutive polls, one second apart, have found no leader. An
+/// election takes less time than that.
 pub(crate) const LEADERLESS_MAX_COUNT: u64 = 3;
 
 /// What open streams depend on, as of one poll: the revision of permissions, the contact with a leader, and readiness.
@@ -31,7 +34,7 @@ pub(crate) struct Conditions {
     pub(crate) is_ready: bool,
 }
 
-/// A stream's subscription to the conditions.
+/// A stream's handle for reading the latest `Conditions`, and for waiting until they change.
 #[derive(Clone)]
 pub(crate) struct Subscription(watch::Receiver<Conditions>);
 
@@ -40,7 +43,8 @@ impl Subscription {
         *self.0.borrow()
     }
 
-    /// Waits until this node has been unable to get new changes for [`LEADERLESS_MAX_COUNT`] polls after this call.
+    /// Waits until this node has had no leader, or has not been serving, for [`LEADERLESS_MAX_COUNT`] consecutive polls. In that
+    /// state it gets no new changes. Polls before this call do not count.
     pub(crate) async fn stuck(mut self) {
         let mut earlier_count = self.latest().stuck_count;
         while self.latest().stuck_count < earlier_count + LEADERLESS_MAX_COUNT {
@@ -49,18 +53,18 @@ impl Subscription {
         }
     }
 
-    /// Waits until the conditions change or the settings are reloaded. The first call may return although neither has happened.
-    /// It is cancel safe.
+    /// Waits until the polled `Conditions` change or the settings are reloaded. The first call may return spuriously. This
+    /// method is cancel safe.
     pub(crate) async fn changed(&mut self) {
         if self.0.changed().await.is_err() {
-            // The node is stopping, which ends every stream.
+            // The polling task has ended because the node is stopping. Never return: the shutdown ends every stream anyway.
             std::future::pending::<()>().await;
         }
     }
 }
 
 impl Shared {
-    /// Subscribes to the conditions. The first call starts the polling.
+    /// Subscribes to changes of permissions, leader contact and readiness. The first call spawns the task that polls them.
     pub(crate) fn conditions(&self) -> Subscription {
         let start = || {
             let (sender, receiver) = watch::channel(Conditions::default().next(&self.api));
@@ -73,7 +77,8 @@ impl Shared {
 }
 
 impl ApiState {
-    /// Whether a node in this state is ready: it serves, and waits neither to become a voter nor for `auth_enabled`.
+    /// Whether this node is ready for clients. `state` must be `Serving`, and the node must not be waiting to become a voter, or
+    /// for the setting `auth_enabled` to take effect.
     pub(crate) fn is_ready(&self, state: NodeState) -> bool {
         state == NodeState::Serving && !self.cluster.awaits_vote() && !self.access.awaits_auth()
     }

@@ -21,7 +21,8 @@ const HEADERS: [(HeaderName, &str); 6] = [
     (header::X_FRAME_OPTIONS, "DENY"),
     (header::REFERRER_POLICY, "same-origin"),
     (HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
-    // A browser must not mix cached modules with those of an upgraded node.
+    // Make the browser revalidate each file, so that it does not mix cached JavaScript modules with newer ones after the node is
+    // upgraded.
     (header::CACHE_CONTROL, "no-cache"),
 ];
 

@@ -12,11 +12,12 @@ use std::time::Duration;
 use tokio::task::coop;
 use tokio::time::Instant;
 
-/// Records the moment from which a request's timeout counts, or `None` while it waits in a queue. It waits in one queue at a time.
+/// The moment from which a request's timeout counts, or `None` while the request waits in a queue. A request waits in only one
+/// queue at a time.
 #[derive(Debug)]
 pub(crate) struct Deadline(Mutex<Option<Instant>>);
 
-/// Restarts the timeout when it is dropped.
+/// A guard that is held while a request waits in a queue. Dropping it restarts the request's timeout from zero.
 struct Suspension<'a>(&'a Deadline);
 
 impl Deadline {
@@ -24,12 +25,13 @@ impl Deadline {
         Self(Mutex::new(Some(began)))
     }
 
-    /// Runs `work`, and returns `None` if the request times out. Work that is done at its first poll needs no timer.
+    /// Runs `work`, and returns `None` if the request times out first. No timer is created if `work` completes at its first poll.
     pub(crate) async fn limit<F: Future>(&self, timeout: Duration, work: Pin<&mut F>) -> Option<F::Output> {
         tokio::select! {
             biased;
             output = work => Some(output),
-            // The timer must also expire if the work uses up Tokio's cooperative budget at each poll.
+            // Exempt the timer from Tokio's cooperative budget. Otherwise it would never fire if `work` used up that budget at
+            // each poll.
             () = coop::unconstrained(self.expiry(timeout)) => None,
         }
     }

@@ -254,7 +254,7 @@ impl ApiError {
     }
 }
 
-/// The numbers in the message of an agent's error, as `details` of the JSON body.
+/// Returns the node IDs, durations and counts of an `AgentError`, as fields for `details` in the JSON error body.
 fn agent_details(error: &AgentError) -> Vec<(&'static str, Value)> {
     match error {
         AgentError::Unreachable { node_id, since_ms, .. } => {
@@ -469,13 +469,13 @@ impl IntoResponse for ApiError {
     }
 }
 
-/// Why the peers were not changed.
+/// Why a peer could not be added or removed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
     /// The ticket is malformed, or its node cannot be a peer of this one.
     #[error("invalid ticket: {reason}")]
     BadTicket {
-        /// What is wrong with it.
+        /// What is wrong with the ticket.
         reason: String,
     },
     /// The peers could not be saved to disk.

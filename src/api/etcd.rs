@@ -61,18 +61,20 @@ const LEADER_WAIT_MS: u64 = 3_000;
 /// Pause between two checks for a leader.
 const LEADER_POLL_INTERVAL_MS: u64 = 20;
 
-/// The handle to the API's shared state that each method gets.
+/// A handle to the API's shared state. Each etcd method's handler receives one.
 #[derive(Clone, derive_more::Deref)]
 #[deref(forward)]
 pub(crate) struct Etcd(pub(crate) Arc<Shared>);
 
 impl Shared {
-    /// The services for keys, leases and users. It fails with the backend hiqlite, which has none and so does not serve etcd's API.
+    /// Returns the services for keys, leases and users. Fails with the hiqlite backend, which has no such services and so does
+    /// not serve etcd's API.
     pub(crate) fn service(&self) -> Result<&Services, Refusal> {
         self.service_for("the etcd API")
     }
 
-    /// The service of this node. With the backend hiqlite, which has none, the error names `operation` as unsupported.
+    /// Returns the services for keys, leases and users. The hiqlite backend has none, and then the error names `operation` as
+    /// unsupported.
     pub(crate) fn service_for(&self, operation: &str) -> Result<&Services, Refusal> {
         self.api.service.as_ref().ok_or_else(|| {
             let backend = "hiqlite".to_owned();
@@ -82,8 +84,9 @@ impl Shared {
 }
 
 impl Etcd {
-    /// Identifies the sender of a request. If the client requires a leader, this first waits for one: a node that was
-    /// just started finds its leader in a moment, and some clients do not retry after a refusal.
+    /// Identifies the sender of a request. If the client requires a leader (`hasleader`), first waits up to `LEADER_WAIT_MS` for
+    /// one, and then fails with `NoQuorum`. Waiting helps because a newly started node finds its leader in a moment, and some
+    /// clients do not retry.
     async fn caller_with_leader(&self, credentials: &Credentials) -> Result<Caller, Refusal> {
         let mut began = None;
         while credentials.needs_leader && !self.service()?.replica.has_leader() {
@@ -101,15 +104,15 @@ impl Etcd {
         Ok(self.service()?.leader_reads.refresh().await.map(drop)?)
     }
 
-    /// The header of a response at a revision.
+    /// Builds an etcd response header with `revision`, and this node's cluster ID, member ID and Raft term.
     fn header(&self, revision: impl Into<i64>) -> Result<Option<ResponseHeader>, Refusal> {
         let (member_id, raft_term) = self.service()?.replica.member_and_term();
         let cluster_id = self.own_cluster.number(&*self.api.cluster);
         Ok(Some(ResponseHeader { cluster_id, member_id, revision: revision.into(), raft_term }))
     }
 
-    /// A response header with the newest revision that this node has applied. If this node has already returned a newer revision
-    /// to a client, in a reply from the leader, the header has that revision.
+    /// Builds a response header with this node's newest applied revision. If this node has already passed a newer revision from
+    /// the leader on to a client, the header has that newer revision instead.
     fn header_now(&self) -> Result<Option<ResponseHeader>, Refusal> {
         self.service()?
             .leader_reads
@@ -117,7 +120,7 @@ impl Etcd {
             .map_or_else(|| self.header_applied(), |shown| self.header(shown))
     }
 
-    /// The header at the newest revision that this node has applied, for responses that describe its own state.
+    /// Builds a response header with this node's newest applied revision. Used for responses that describe this node's own state.
     fn header_applied(&self) -> Result<Option<ResponseHeader>, Refusal> {
         let revision: Revision = self.service()?.replica.reader().revision();
         self.header(revision)

@@ -37,7 +37,7 @@ pub(crate) fn connection_of(user: u32) -> Arc<connection::Connection> {
     Arc::new(connection::Connection::new(caller, None, false))
 }
 
-/// A fake store that gives the replies which a test has configured.
+/// A fake key-value store that returns the replies which a test has configured.
 pub(crate) struct FakeStore {
     on_write: OnWrite,
     reads: Reads,
@@ -141,7 +141,7 @@ impl KeyValueStore for FakeStore {
     }
 }
 
-/// A cluster of the leader 1 and the learner 2, as node 1 sees it.
+/// A fake cluster as seen from node 1. `serving` creates one in which node 1 is the leader and node 2 is a learner.
 pub(crate) struct FakeCluster(pub(crate) Mutex<ClusterStatus>);
 
 pub(crate) fn status(state: NodeState) -> ClusterStatus {
@@ -284,7 +284,8 @@ impl PeerExchange for FakePeers {
     }
 }
 
-/// Fake agents. Node 2 returns the stored result if there is one, and all other requests fail with `NotAMember`.
+/// A fake of the members' agents, which answer administrative requests. `ask` on node 2 returns the result stored in this
+/// struct, if there is one. Every other `ask` fails with `NotAMember`.
 #[derive(Default)]
 pub(crate) struct FakeAgents(pub(crate) Mutex<Option<Result<AgentReply, AgentError>>>);
 

@@ -115,8 +115,8 @@ struct Answer<'a> {
 }
 
 impl<'a> Answer<'a> {
-    /// Parses the next response from `rest`, and advances `rest` past it. Returns `None` if no complete response head is left.
-    /// If `Content-Length` does not show where the body ends, the body counts as empty and the rest is discarded.
+    /// Parses the next HTTP response from `rest`, and advances `rest` past it. Returns `None` if no complete response head is
+    /// left. If the bytes that follow do not match `Content-Length`, returns an empty body and discards all of `rest`.
     fn take(rest: &mut &'a [u8]) -> Option<Self> {
         let head_bytes = rest.windows(4).position(|window| window == b"\r\n\r\n")? + 4;
         let (head, behind) = rest.split_at(head_bytes);

@@ -1,4 +1,4 @@
-//! The handlers of Aspen's own routes.
+//! The handlers of Aspen's own HTTP API, as opposed to etcd's API.
 
 pub(crate) mod audit;
 pub(crate) mod backup;

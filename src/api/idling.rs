@@ -9,7 +9,7 @@ const PATHS: [&str; 6] = [
     "/v3electionpb.Election/Observe",
 ];
 
-/// The paths of etcd's JSON gateway, without the prefix that names its version.
+/// The paths in etcd's JSON gateway whose calls may stay open indefinitely, without their prefix `/v3/` or `/v3beta/`.
 const GATEWAY_PATHS: [&str; 5] =
     ["watch", "lease/keepalive", "lock/lock", "election/campaign", "election/observe"];
 

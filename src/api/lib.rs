@@ -1,4 +1,4 @@
-//! The client port: Aspen's HTTP API and etcd's API, for clients, operators and probes.
+//! Serves the client port: Aspen's HTTP API and etcd's API, for clients, operators and probes.
 //!
 //! Handlers are thin: they parse, call one of the two interfaces of [`aspen_raft::backend`] (or [`PeerExchange`]), and map the
 //! result. etcd's API and authentication also read the state through `aspen_store`. Responses are JSON, except for gRPC, event
@@ -6,10 +6,10 @@
 //! defines the JSON bodies.
 //!
 //! # Invariants
-//! * All memory that a client can make the node hold is charged to an account (`admission.rs`).
-//! * Once a request has left the admission queues, its reply begins within [`limits::HTTP_REQUEST_TIMEOUT_MS`]. The exceptions
-//! are defragmentation, and locks and elections, which wait for other clients.
-//! * The number of connections is limited, and so is each wait on a connection; see [`serve`].
+//! - All memory that a client can make the node hold counts against a memory budget, called an account (`admission.rs`).
+//! - A request may first wait in the admission queues. After that, its reply begins within [`limits::HTTP_REQUEST_TIMEOUT_MS`].
+//!   The exceptions are defragmentation, and locks and elections, which wait for other clients.
+//! - The number of connections is limited, and each wait on a connection has a timeout; see [`serve`].
 
 // The future of a write is not boxed, so its type is nested too deeply for the compiler's default limit.
 #![recursion_limit = "256"]
@@ -96,16 +96,16 @@ pub const HTTP_HEADER_MAX_BYTES: usize = 16 * 1024;
 
 const _: () = assert!(HTTP_TOKEN_MAX_BYTES * 16 <= HTTP_HEADER_MAX_BYTES);
 
-/// Maximum number of logins in progress on the whole node, in addition to the one login that each connection may always have.
-/// Anyone may try to log in, and the bodies of this many logins take 32 MiB.
+/// Maximum number of logins in progress on the whole node, not counting the one login that is reserved for each connection. The
+/// limit is needed because anyone may try to log in. The request bodies of this many logins take 32 MiB.
 const LOGINS_MAX_COUNT: usize = 2_048;
 
-/// Maximum number of gRPC health calls in progress on the whole node, in addition to those that each connection may always have.
-/// A proxy may send many on one connection.
+/// Maximum number of gRPC health calls in progress on the whole node, not counting the few that are reserved for each
+/// connection. A proxy may need more than those, because it sends many calls on one connection.
 const HEALTH_CALLS_MAX_COUNT: usize = 2_048;
 
-/// Number of extra connections that operators may open when the node has reached its limit on connections, for `aspen status`,
-/// `doctor` or `backup`.
+/// Number of extra connections that operators may open after the node has reached its connection limit. They keep `aspen
+/// status`, `aspen doctor` and `aspen backup` working.
 const OPERATOR_SLOTS_COUNT: usize = 16;
 
 /// The reply to clients of etcd's API v2. It is plain text, as in etcd, because these clients would read status 404 with any
@@ -121,13 +121,13 @@ pub type RenderMetrics = Arc<dyn Fn() -> String + Send + Sync>;
 pub struct ApiState {
     /// The backend's interface for reading and writing keys.
     pub kv: Arc<dyn KeyValueStore>,
-    /// The services behind etcd's API, leases, watches and users. The backend hiqlite has none.
+    /// The services that implement etcd's API, leases, watches and users. It is `None` with the hiqlite backend.
     pub service: Option<Services>,
     /// The backend's interface for the cluster's status and for membership changes.
     pub cluster: Arc<dyn ClusterController>,
     /// Sends a request to any member's agent, which reports on its node and runs operations there.
     pub agents: Arc<dyn NodeAgents>,
-    /// Tickets and known peers.
+    /// Creates and parses tickets, and lists, adds and removes this node's peers.
     pub peers: Arc<dyn PeerExchange>,
     /// Counts the reads and writes of clients.
     pub load: Arc<Load>,
@@ -137,11 +137,11 @@ pub struct ApiState {
     pub render_iroh_metrics: RenderMetrics,
     /// Cancelled when the node stops, which ends all open streams.
     pub stopping: CancellationToken,
-    /// The tokens and keys that are admitted.
+    /// The tokens and public keys with which clients may access this node.
     pub access: AccessList,
-    /// Host names, beside localhost and IP addresses, that requests without a token may be addressed to.
+    /// The host names that a request without a token may have in its `Host` header. `localhost` and IP addresses are allowed too.
     pub host_names: Vec<AllowedHost>,
-    /// The URLs that members advertise.
+    /// The client URLs that each member has advertised, for the member list.
     pub client_urls: Arc<ClientUrls>,
     /// The sizes of the queues and pools for requests.
     pub memory: MemorySizes,
@@ -171,8 +171,8 @@ impl Bounds {
         }
     }
 
-    /// How long a request waits in a queue that makes no progress. This is shorter than the request timeout. Otherwise the
-    /// requests ahead would time out first, which would count as progress and prolong the wait.
+    /// How long a request may wait in a queue that makes no progress. This must be shorter than the request timeout. Otherwise
+    /// the requests ahead would time out first, which would count as progress and prolong the wait.
     fn wait(&self) -> Duration {
         self.request_timeout * 4 / 5
     }
@@ -191,12 +191,12 @@ struct Shared {
     health_calls: Arc<Semaphore>,
     conditions: OnceLock<conditions::Subscription>,
     writes: WriteWindows,
-    /// The memory accounts that limit decoded operations and replies.
+    /// The memory budgets for decoded operations and for replies.
     replies: Arc<ReplyMemory>,
-    /// Decompresses, counts and parses long bodies.
+    /// Runs the decompressing, counting and parsing of long request bodies on blocking threads.
     parsing: Offload,
-    /// Runs calls with many operations on other threads. It is separate from `parsing`, because these calls would use up their
-    /// timeouts while waiting in that queue.
+    /// Runs calls with many operations on blocking threads. These calls have their own queue, because they would use up their
+    /// timeouts if they waited in the queue of `parsing`.
     large_calls: Offload,
     methods: etcd::Methods,
     request_metrics: RequestMetrics,
@@ -207,9 +207,9 @@ struct Shared {
     caller_lookups: Mutex<()>,
     /// Limits how many checks of `/livez` and `/readyz` wait for a read at a time.
     check_reads: Semaphore,
-    /// Whether the last read of a health check failed: the linearizable one at index 0, and the serializable one at index 1.
+    /// Whether the last read by a health check failed. Index 0 is for linearizable reads, and index 1 for serializable reads.
     has_check_read_failed: [AtomicBool; 2],
-    /// Held by the one defragmentation that is in progress.
+    /// Held while a defragmentation runs, so that only one runs at a time.
     defragmenting: Arc<Mutex<()>>,
 }
 
@@ -224,7 +224,7 @@ impl Shared {
     }
 }
 
-/// The whole API: etcd's methods and Aspen's own routes. Clones share it.
+/// Answers all requests on the client port, both to etcd's methods and to Aspen's own routes. Clones share the same state.
 #[derive(Clone)]
 pub struct Api {
     shared: Arc<Shared>,
@@ -277,8 +277,8 @@ impl Api {
         self.shared.open.try_charge(Priority::Connection, CONNECTION_BYTES)
     }
 
-    /// Answers a request. The call's memory is charged before its future is created, because one read from a socket can deliver
-    /// hundreds of requests.
+    /// Answers a request, or refuses it if the node has no memory for it. The call's memory is reserved before its future is
+    /// created, because one read from a socket can deliver hundreds of requests.
     fn answer(
         self,
         connection: Arc<Connection>,
@@ -306,7 +306,7 @@ impl Api {
             .right_future()
     }
 
-    /// The response to a call for which there is no memory.
+    /// Builds the error response for a call that the node has no memory for: a gRPC status for a gRPC request, and otherwise JSON.
     fn refuse_call(&self, full: ApiError, connection: &Connection, request: &Request) -> Response {
         if !middleware::is_grpc(request.headers()) {
             return full.into_response();
@@ -352,9 +352,10 @@ pub fn etcd_paths() -> Vec<String> {
     etcd::methods().into_paths()
 }
 
-/// The routes of probes, which the client port and the metrics port share.
+/// Returns the routes for health probes and `/version`. Both the client port and the metrics port serve them.
 fn probes() -> Router<Arc<Shared>> {
-    // HAProxy's health checks use OPTIONS, so that method must return the probe's real status too. The filter for GET includes HEAD.
+    // Serve OPTIONS like GET, because HAProxy's health checks use OPTIONS and need the probe's real status. `MethodFilter::GET`
+    // also matches HEAD.
     let methods = MethodFilter::GET.or(MethodFilter::OPTIONS);
     Router::new()
         .route("/health", on(methods, http::health::health))
@@ -417,7 +418,7 @@ fn routes(shared: Arc<Shared>) -> Router {
         .route("/openapi.json", get(openapi::description))
         .fallback(middleware::unknown_path)
         .method_not_allowed_fallback(middleware::wrong_method)
-        // There is only one layer, because each layer clones the services inside it for every request.
+        // Keep all middleware in this one layer, because each layer clones the services inside it for every request.
         .layer(from_fn_with_state(shared.clone(), middleware::layer))
         .with_state(shared)
 }

@@ -29,7 +29,7 @@ use crate::http::health;
 use crate::middleware;
 use aspen_access::connection_limit::{ACCEPT_RETRY_MS, Source};
 
-/// Open connections. Probes and scrapers need a few, each for a moment.
+/// Maximum number of open connections on the metrics port. Probes and scrapers need only a few, each for a moment.
 const CONNECTIONS_MAX_COUNT: usize = 256;
 
 /// Maximum number of open connections from one address. A flood from one address closes only that address's own connections.
@@ -38,12 +38,12 @@ const CONNECTIONS_OF_SOURCE_MAX_COUNT: usize = 32;
 /// Maximum lifetime of a connection. It covers receiving the request, a health check that waits for a read, and sending the reply.
 const CONNECTION_TIMEOUT_MS: u64 = 15_000;
 
-/// Time for which a rendered page is served again. Rendering takes a millisecond of a core that serves clients too.
+/// Time for which a rendered page of metrics is cached. Each rendering takes a millisecond on a CPU core that also serves clients.
 const PAGE_MAX_AGE_MS: u64 = 250;
 
 const _: () = assert!(2 * limits::REQUEST_TIMEOUT_MS < CONNECTION_TIMEOUT_MS);
 
-/// Serves the port until it is dropped.
+/// Serves health probes and metrics on `listener` until the returned future is dropped.
 pub fn serve_metrics(listener: TcpListener, api: Api) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let routes = routes(api.shared);

@@ -1,5 +1,5 @@
-//! Runs around every handler: admits the sender, enforces the timeout, and logs and counts the response. It also answers
-//! requests that have no handler.
+//! The middleware around every handler. It checks that the sender may access this node, enforces the timeout, and logs and
+//! counts the response. It also answers requests that have no handler.
 
 pub(crate) mod cluster_id;
 mod cross_site;
@@ -45,19 +45,21 @@ const OPEN_PATHS: [&str; 8] = [
     "/openapi.json",
 ];
 
-/// What the paths of etcd's methods begin with.
+/// The path prefixes of etcd's methods, for gRPC and for the JSON gateway.
 const ETCD_PATHS: [&str; 6] =
     ["/etcdserverpb.", "/v3lockpb.", "/v3electionpb.", "/grpc.", "/v3/", "/v3beta/"];
 
-/// The routes of Aspen's own API that should be fast, so that slow requests to them are logged. Most other routes are expected
-/// to wait for other members or to transfer much data.
+/// The routes of Aspen's own API whose requests are logged if they are slow. Most other routes are expected to take long,
+/// because they wait for other members or transfer much data.
 const FAST_PATHS: [&str; 6] =
     ["/read", "/write", "/history", "/leases", "/leases/{id}", "/leases/{id}/renew"];
 
-/// Time that a request with an unknown client token waits for the leader's list of clients. The client may have just been added.
+/// How long a request with an unknown client token may wait while this node fetches the leader's list of clients. The token may
+/// belong to a client that was just added.
 const NEW_CLIENT_WAIT_MS: u64 = 1_000;
 
-/// The middleware for the routes of Aspen's own API. It admits the sender, runs the handler, and logs and counts the response.
+/// The middleware for the routes of Aspen's own API. It checks the sender's credentials and permissions, runs the handler, and
+/// logs and counts the response.
 pub(crate) async fn layer(
     State(shared): State<Arc<Shared>>,
     Extension(sender): Extension<Credentials>,
@@ -83,7 +85,8 @@ pub(crate) async fn layer(
     enter(shared, route, kind, sender, request, handler).await.0
 }
 
-/// Admits a request, runs its handler, and logs and counts the answer. Returns the answer, and the time that it took.
+/// Checks that the sender may access this node, runs `handler`, and logs and counts the response. Returns the response, and the
+/// time since the request arrived.
 pub(crate) async fn enter<F: Future<Output = Response>>(
     shared: &Shared,
     route: Option<&str>,
@@ -106,7 +109,7 @@ pub(crate) async fn enter<F: Future<Output = Response>>(
     let admitted = admit(shared, route, kind, &head, sender).await;
     let mut response = match admitted {
         Ok(()) => {
-            // Anyone may call an open route or try a login, so neither authenticates the connection.
+            // Mark the connection as authenticated, unless the request is a probe or a login. Anyone may send those.
             if !matches!(kind, Kind::Probes | Kind::LogsIn) {
                 sender.connection.note_authenticated();
             }
@@ -138,7 +141,8 @@ pub(crate) async fn enter<F: Future<Output = Response>>(
     (response, elapsed)
 }
 
-/// Logs and counts an answer.
+/// Logs a response and counts it in the metrics. Also adds the request ID header if the client has sent an ID or the response is
+/// an error.
 fn note(
     shared: &Shared,
     route: Option<&str>,
@@ -177,7 +181,7 @@ async fn answer<F: Future<Output = Response>>(
     handler: impl FnOnce(Request) -> F,
 ) -> Result<Response, ApiError> {
     let is_open = kind == Kind::Probes;
-    // If the node requires a token, `admit` has checked the sender by now.
+    // If the node requires a token, `admit` has already checked the sender. Such a sender is served even beyond the connection limit.
     let has_shown_token = shared.api.access.needs_token();
     if sender.connection.is_for_probe
         && !is_open
@@ -211,8 +215,8 @@ async fn answer<F: Future<Output = Response>>(
     }
 }
 
-/// Gives one of the slots that are reserved for operators to a connection beyond the node's limit on connections, if a slot is
-/// free and the sender is an operator. Returns whether the connection has such a slot.
+/// Lets an operator use a connection that exceeds the node's connection limit, by giving it a reserved slot if one is free.
+/// Returns whether the connection now has such a slot.
 ///
 /// Requests to the routes that applications use never get a slot: `FAST_PATHS`, `/watch`, and etcd's methods except the JSON login.
 async fn take_operator_slot(shared: &Shared, route: Option<&str>, sender: &Credentials) -> bool {
@@ -230,7 +234,8 @@ async fn take_operator_slot(shared: &Shared, route: Option<&str>, sender: &Crede
     own.get().is_some() || slot.is_ok_and(|slot| own.set(slot).is_ok())
 }
 
-/// Refuses senders that this node does not admit. The route's [`Policy`] decides what the others may do.
+/// Refuses a request whose sender may not access this node at all, for example because its token is missing or invalid. The
+/// route's [`Policy`] later decides what an admitted sender may do.
 async fn admit(
     shared: &Shared,
     route: Option<&str>,
@@ -243,8 +248,8 @@ async fn admit(
     }
     let access = &shared.api.access;
     let channel = &credentials.connection.channel;
-    // If the request needs no token, refuse cross-site requests. Otherwise any web page could get access through the browser's
-    // machine, client certificate or tunnel.
+    // If the request needs no token, refuse it if it comes from another site's web page. Otherwise any page could get access
+    // just because the browser runs on this machine, has a client certificate, or uses a tunnel.
     let needs_token = access.needs_token() && matches!(channel, Channel::Plain | Channel::Tls(None));
     if !needs_token {
         cross_site::refuse(head, channel, &shared.api.host_names)?;
@@ -285,8 +290,9 @@ async fn admit(
     Ok(shared.ensure_admitted(&caller)?)
 }
 
-/// If `token` looks like a client's token that this node does not know yet, asks the leader for the current list of clients.
-/// Anyone can send such a token, so the lookup takes one of the shared slots for logins, and is skipped if none is free.
+/// If `token` looks like a client's token but this node does not know it, asks the leader for the current list of clients.
+/// Anyone can send such a token, so these lookups count against the node's limit on concurrent logins. At that limit, the lookup
+/// is skipped.
 pub(crate) async fn refresh_for_unknown_client(shared: &Shared, token: &[u8]) {
     if let Some(service) = &shared.api.service
         && looks_like_client_token(token)
@@ -310,7 +316,7 @@ pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
     headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
 }
 
-/// The answer for a handler that panicked.
+/// Logs a handler's panic, and returns the error to send to the client.
 fn panicked(panic: &(dyn Any + Send)) -> ApiError {
     let message = aspen_store::files::corruption::panic_message(panic);
     tracing::error!(message, "an HTTP handler panicked");
@@ -325,14 +331,14 @@ pub(crate) async fn wrong_method(method: Method, uri: Uri) -> ApiError {
     ApiError::WrongMethod { path: uri.path().to_owned(), method }
 }
 
-/// Which timeout a method has, and whether it needs credentials.
+/// Classifies an API method by whether it has a timeout and whether it needs credentials.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// The method has the usual request timeout.
     Usual,
     /// The method has no timeout, because it waits for a lock, an election or a defragmentation.
     Waits,
-    /// The method gives a user the token that other methods require, so anyone may call it.
+    /// The method logs a user in, and returns the token that other methods require. So it needs no credentials itself.
     LogsIn,
     /// The method reveals only whether the node is ready, or the route is one of `OPEN_PATHS`. So anyone may call it.
     Probes,

@@ -12,14 +12,14 @@ use serde_json::json;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Code, Status};
 
-/// The gRPC metadata that carries Aspen's own error message if the status has etcd's text.
+/// The gRPC metadata key for Aspen's own error message. It is set when the status itself carries etcd's text for the error.
 const REASON: &str = "aspen-reason";
 
 /// The longest error message in the gRPC metadata `aspen-reason`. A message may quote a long key, and clients close the
 /// connection if they receive a long header.
 const REASON_MAX_BYTES: usize = 1_024;
 
-/// The text on which etcd's Go client retries any call, even a write. It must be sent only if the call had no effect.
+/// An error text that makes etcd's Go client retry any call, even a write. So it must be sent only if the call had no effect.
 const NO_CONNECTION: &str = "there is no connection available";
 
 /// Why one of etcd's methods failed.
@@ -44,7 +44,7 @@ pub(crate) enum Refusal {
 #[derive(Debug, thiserror::Error)]
 #[error("{opening} {attempt}")]
 pub(crate) struct Denied {
-    /// The underlying error, which provides the suggested action and the fields of the JSON body.
+    /// The underlying error. The JSON error response takes its suggested action and its other fields from this error.
     pub(crate) cause: Box<AuthError>,
     /// The start of the message, which names the sender.
     pub(crate) opening: String,
@@ -57,13 +57,13 @@ impl Refusal {
         Self::Kv(KvError::Stopping { reason: "shutdown was requested".to_owned() })
     }
 
-    /// The error for any call on a connection that the node has no room for. The client retries on another member.
+    /// The error for a call on a connection that exceeds the node's connection limit. The client retries on another member.
     pub(crate) fn no_connection(reason: String) -> Self {
         Self::Status(with_reason(Status::unavailable(NO_CONNECTION), reason))
     }
 
-    /// Adapts this error to a write request. A lack of memory becomes `RESOURCE_EXHAUSTED`, because after `UNAVAILABLE` the
-    /// client could not know whether the write took effect.
+    /// Converts this error to the one that a write request must return. A lack of memory becomes `RESOURCE_EXHAUSTED`, because
+    /// after `UNAVAILABLE` the client could not know whether the write took effect. Other errors are unchanged.
     pub(crate) fn of_write(self) -> Self {
         match self {
             Self::NoMemory(message) => Status::resource_exhausted(message).into(),
@@ -118,7 +118,7 @@ pub(crate) fn shortened(error: serde_json::Error) -> serde_json::Error {
     }
     let start = &text[..text.floor_char_boundary(REASON_MAX_BYTES / 2)];
     let end = &text[text.floor_char_boundary(text.len() - REASON_MAX_BYTES / 2)..];
-    // The new error takes its line and column from the end of the message.
+    // The line and column survive, because `serde_json` parses them from the end of the message.
     serde::de::Error::custom(format!("{start}...{end}"))
 }
 
@@ -138,7 +138,7 @@ fn with_reason(mut status: Status, mut reason: String) -> Status {
     status
 }
 
-/// The code and text of an error that etcd has too.
+/// Returns etcd's gRPC code and text for `error`, or `None` if etcd has no such error.
 fn known(error: &KvError) -> Option<(Code, &'static str)> {
     use Code::{FailedPrecondition, InvalidArgument, NotFound, OutOfRange, ResourceExhausted, Unavailable};
     Some(match error {
@@ -199,7 +199,7 @@ fn of_auth(error: &AuthError) -> Option<(Code, &'static str)> {
     })
 }
 
-/// The code of an error that etcd does not have.
+/// Chooses the gRPC code for an error that has no equivalent in etcd.
 fn code_of(error: &KvError) -> Code {
     match error {
         KvError::UnsupportedByBackend { .. } => Code::Unimplemented,
@@ -211,8 +211,8 @@ fn code_of(error: &KvError) -> Code {
         | KvError::TooManyLeases { .. }
         | KvError::RangeTooLarge { .. }
         | KvError::HistoryTooLong { .. } => Code::ResourceExhausted,
-        // This error must not be sent with etcd's text "too many requests". etcd's Go client would derive the code from that
-        // text, and ignore this one.
+        // `known` must not give this error etcd's text "too many requests". etcd's Go client would derive the code from that
+        // text, and ignore the `Unavailable` that is sent here.
         KvError::RepliesFull { .. } => Code::Unavailable,
         error if error.is_transient() => Code::Unavailable,
         _ => Code::InvalidArgument,

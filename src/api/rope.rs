@@ -1,4 +1,4 @@
-//! Encodes the events of one message in chunks, so that no watcher needs a copy of the whole message.
+//! Encodes a watch message in chunks, so that no watcher needs its own copy of all the message's events.
 //!
 //! # Invariants
 //! The memory of an encoder does not grow with the number of events or the length of their keys and values.
@@ -11,18 +11,19 @@ use data_encoding::BASE64;
 use futures::stream::BoxStream;
 use futures::{StreamExt, stream};
 
-/// Length of a chunk, roughly.
+/// Approximate length of each chunk of encoded output. Keys and values of at least this length stay shared instead of being copied.
 const CHUNK_BYTES: usize = 48 * 1024;
 
-/// How many bytes of a long value are converted to text at a time. All watchers share one copy of the value and the memory
-/// reserved for it, so each watcher may copy only a little. The number is a multiple of 3, so that base64 pads only the last
-/// chunk of a value.
+/// How many bytes of a long value are converted to base64 or escaped text at a time. It is small, because memory is reserved
+/// only for the one copy of the value that all watchers share. It is a multiple of 3, so that base64 pads only the last chunk of
+/// a value.
 const TEXT_CHUNK_BYTES: usize = 3 * 1024;
 
-/// The most unsent bytes that an encoder holds back while it waits for more events. If it has more, it sends them first.
+/// The most encoded bytes that an encoder may keep unsent while it waits for more events. If it has more, it sends them before
+/// it waits.
 const KEPT_TAIL_MAX_BYTES: usize = 4 * 1024;
 
-/// The events of one message, a few at a time.
+/// A stream of the events of one watch message, in small batches.
 pub(crate) type Events<E> = BoxStream<'static, Result<Vec<Event>, E>>;
 
 /// How a key or a value is written.
@@ -51,7 +52,8 @@ impl ByteFormat {
     }
 }
 
-/// Encoded output in which long keys and values stay shared with other watchers until they are sent.
+/// A queue of output that waits to be sent. Short keys and values are encoded into it at once. Long ones are held by reference
+/// and encoded only as they are sent, so watchers share one copy of them.
 #[derive(Default)]
 pub(crate) struct Rope {
     parts: VecDeque<(ByteFormat, Bytes)>,
@@ -74,7 +76,7 @@ impl Rope {
         self.parts.push_back((format, bytes.clone()));
     }
 
-    /// The next chunk; `None` if only a short tail is left.
+    /// Removes and returns the next chunk to send. Returns `None` if only `tail` is left and it is shorter than `CHUNK_BYTES`.
     fn pop(&mut self) -> Option<Bytes> {
         let Some((format, mut bytes)) = self.parts.pop_front() else {
             return (self.tail.len() >= CHUNK_BYTES).then(|| std::mem::take(&mut self.tail).into());
@@ -113,7 +115,8 @@ struct Encoder<E> {
     unread: Option<Events<E>>,
 }
 
-/// Encodes a message. A short message is one chunk.
+/// Encodes `events` as one message in the format `layout`, and returns that message as a stream of chunks. A short message is
+/// one chunk.
 pub(crate) fn encode<E: Send + 'static>(
     mut layout: Layout,
     events: Events<E>,
@@ -144,7 +147,8 @@ impl<E> Encoder<E> {
                 continue;
             }
             let Some(unread) = &mut self.unread else { return Ok(None) };
-            // Asking for more events releases the memory of the earlier ones, so a long tail must be sent first.
+            // Fetching more events releases the memory that was reserved for the earlier ones. So if much of their encoded
+            // output is still in `tail`, send it first.
             self.read = Vec::new().into_iter();
             if self.rope.tail.len() > KEPT_TAIL_MAX_BYTES {
                 return Ok(Some(std::mem::take(&mut self.rope.tail).into()));

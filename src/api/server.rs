@@ -2,16 +2,18 @@
 //!
 //! # Invariants
 //! These limits apply to a slow or unresponsive client, from the first byte to the last:
-//! * connections: see [`connection`],
-//! * a request's head: `HTTP_HEADER_MAX_BYTES`,
-//! * its arrival, and idling until a request was authorized: [`limits::HTTP_HEADER_TIMEOUT_MS`],
-//! * idling after that: no limit, as long as the client answers TCP's keep-alive probes,
-//! * each step of a request's body, and then the work on it: [`limits::HTTP_REQUEST_TIMEOUT_MS`],
-//! * with HTTP/2, which clients of etcd keep open and silent: an answer to each ping (see [`http2`]), and a
-//!   request that was admitted within [`limits::HTTP_HEADER_TIMEOUT_MS`] unless the client's address is known; a login
-//!   that has begun by then is answered first, and a health watch may go on,
-//! * taking a reply: see [`write_timeout`] and `admission/sending.rs`,
-//! * stopping: [`limits::STOP_TIMEOUT_MS`] for requests in flight, and then the connection is closed.
+//!
+//! - The number of connections is limited; see [`connection`].
+//! - A request's head may take at most `HTTP_HEADER_MAX_BYTES`.
+//! - The head must arrive within [`limits::HTTP_HEADER_TIMEOUT_MS`]. That also limits a connection's idle time until one of its
+//!   requests is authorized.
+//! - After that, a connection may idle indefinitely, as long as the client answers TCP's keep-alive probes.
+//! - [`limits::HTTP_REQUEST_TIMEOUT_MS`] limits each wait for more of a request's body, and then the work on the request.
+//! - etcd's clients keep idle HTTP/2 connections open. Such a connection must answer each ping (see [`http2`]).
+//! - An HTTP/2 connection must send an authorized request within [`limits::HTTP_HEADER_TIMEOUT_MS`], unless a client has
+//!   authenticated from its address before. A login that has begun by then is answered first, and a health watch may continue.
+//! - A client must keep reading its reply; see [`write_timeout`] and `admission/sending.rs`.
+//! - When the node stops, requests in flight get [`limits::STOP_TIMEOUT_MS`], and then their connection is closed.
 //!
 //! Input that is not HTTP gets status 400 without a body, and its connection is closed.
 
@@ -74,8 +76,8 @@ use idle::HeadTimer;
 /// health probe, which sends them at once.
 const HTTP_PROBE_HEADER_TIMEOUT_MS: u64 = 2_000;
 
-/// Silence after which TCP probes a client, and the pause between its probes, as in etcd. The probes end the idle
-/// connections of machines that are gone.
+/// Idle time before the first TCP keep-alive probe, and the interval between later probes. The value is etcd's. The probes close
+/// the idle connections of machines that are gone.
 const TCP_KEEPALIVE_INTERVAL_MS: u64 = 30_000;
 
 /// The most unsent bytes that the kernel may queue for a connection. The kernel's default is megabytes, which has two drawbacks:
@@ -87,8 +89,8 @@ const TCP_UNSENT_MAX_BYTES: u32 = 128 * 1024;
 /// requests without ever reading the responses.
 const UNAUTHENTICATED_ANSWERS_MAX_COUNT: usize = 4_096;
 
-/// The bytes with which a client begins every HTTP/2 connection. This module waits for all of them before it starts HTTP/2,
-/// because its own wait has a timeout.
+/// The bytes with which a client begins every HTTP/2 connection. This module reads all of them before it passes the connection
+/// to hyper, so that the wait for them has a timeout.
 const HTTP2_PREFACE: [u8; 24] = *b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// The size of hyper's read buffer and write buffer for an HTTP/1.1 connection. hyper's default of 400 KiB is more than the
@@ -103,7 +105,7 @@ pub struct ClientPort {
 }
 
 impl ClientPort {
-    /// Returns the port, and the sender for connections that come through tunnels.
+    /// Creates the port. Also returns the channel through which the caller passes in connections from `aspen connect` tunnels.
     pub fn new(listeners: Vec<ClientListener>, tls: Option<Tls>) -> (Self, mpsc::Sender<Tunneled>) {
         let (sender, tunneled) = mpsc::channel(1);
         (Self { listeners, tls, tunneled }, sender)
@@ -191,7 +193,8 @@ pub fn serve(
     })
 }
 
-/// Runs `work` until `shutdown` is cancelled. Unlike in `run_until_cancelled`, the shutdown wins if both are ready.
+/// Runs `work` until `shutdown` is cancelled, and returns `None` in that case. Unlike in `run_until_cancelled`, the shutdown
+/// wins if both are ready.
 async fn unless<F: Future>(shutdown: &CancellationToken, work: F) -> Option<F::Output> {
     tokio::select! {
         biased;
@@ -208,7 +211,8 @@ fn is_connection_error(error: &io::Error) -> bool {
     )
 }
 
-/// Serves a connection from a tunnel, or closes it if it got no slot or no memory.
+/// Serves a connection from an `aspen connect` tunnel. Closes it instead if `slot` is `None` because the connection limit is
+/// reached, or if the node has no memory for it.
 async fn serve_tunneled(slot: Option<Slot>, Tunneled { halves, key, listen }: Tunneled, server: Arc<Server>) {
     let Some(_held) = slot.zip(server.api.charge_connection()) else { return };
     let known = Connection::new(SocketOwner::default(), None, false).over(Channel::Tunnel { key, listen });
@@ -218,7 +222,7 @@ async fn serve_tunneled(slot: Option<Slot>, Tunneled { halves, key, listen }: Tu
 fn configure(stream: &TcpStream) -> io::Result<()> {
     let socket = SockRef::from(stream);
     let interval = Duration::from_millis(TCP_KEEPALIVE_INTERVAL_MS);
-    // Sandboxes such as gVisor lack this option, and the node works without it.
+    // Ignore a failure to set this option. Sandboxes such as gVisor lack it, and the node works without it.
     #[cfg(target_os = "linux")]
     socket.set_tcp_notsent_lowat(TCP_UNSENT_MAX_BYTES).ok();
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(interval).with_interval(interval))?;
@@ -312,7 +316,7 @@ fn header_timeout(known: &Connection) -> Duration {
     })
 }
 
-/// Reads until the first bytes show whether the client speaks HTTP/2.
+/// Reads until the bytes so far show whether the client speaks HTTP/2, and returns those bytes.
 async fn first_bytes(read: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
     let mut first = Vec::with_capacity(HTTP2_PREFACE.len());
     while first.len() < HTTP2_PREFACE.len()
@@ -380,15 +384,17 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
     }
 }
 
-/// Enforces the time in which an HTTP/2 connection must authenticate. Returns if the caller must drop the connection: it has not
-/// authenticated in time, and has no slot in which it may idle.
+/// Enforces the timeout in which an HTTP/2 connection must authenticate. Returns only if the caller must drop the connection,
+/// because it has neither authenticated nor got permission to idle (see `Connection::try_keep`).
 ///
-/// In two cases this instead cancels `ending`, which closes the connection gracefully, and never returns: the connection may not
-/// idle but was logging in, or it may idle but exceeds the connection limit.
+/// In two cases, this function instead closes the connection gracefully by cancelling `ending`, and never returns:
+///
+/// - The connection may not idle, but a login was in progress at the timeout.
+/// - The connection may idle, but it exceeds the connection limit.
 async fn expiry(known: &Connection, ending: &CancellationToken) {
     tokio::time::sleep(header_timeout(known)).await;
-    // Wait while a health call, such as a load balancer's watch, is in progress. Such a call needs no token, so its connection
-    // still counts as unauthenticated.
+    // Extend the timeout while a health call, such as a load balancer's watch, is in progress. Such a call needs no token, so it
+    // never authenticates its connection.
     while !known.is_for_probe && known.has_health_call() && !known.try_keep() {
         tokio::time::sleep(header_timeout(known)).await;
     }
@@ -399,7 +405,8 @@ async fn expiry(known: &Connection, ending: &CancellationToken) {
     if !is_kept && !is_logging_in {
         return;
     }
-    // A connection over the limit lives just long enough for its first calls to be answered.
+    // Close the connection gracefully if it may not idle or exceeds the connection limit. The calls that it has already sent are
+    // still answered.
     if !is_kept || known.is_for_probe {
         ending.cancel();
     }

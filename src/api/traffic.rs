@@ -29,28 +29,29 @@ use self::trace::Trace;
 /// cluster can start.
 const MEASUREMENTS_MAX_COUNT: usize = 32;
 
-/// Open watches that are counted before other tasks get their turn.
+/// How many open watches a load measurement counts before it yields to other tasks.
 const WATCHES_STEP_COUNT: usize = 1_000;
 
 /// The load measurements in progress, the open watches, and the logs of slow and denied requests, for the clients of one node.
 #[derive(Debug, Default)]
 pub struct Traffic {
     measurements: Mutex<Vec<Weak<Mutex<Measurement>>>>,
-    /// The open watches, each with its first key.
+    /// The open watches by ID, each with its request's trace and the first key of its range.
     watches: Mutex<BTreeMap<u64, (Arc<Trace>, Bytes)>>,
     next_watch_id: AtomicU64,
     slow: RequestLog,
     denied: RequestLog,
 }
 
-/// Counts as an open watch until it is dropped.
+/// A guard that keeps a watch in the list of open watches until the guard is dropped.
 pub(crate) struct OpenWatch {
     traffic: Arc<Traffic>,
     id: u64,
 }
 
 impl Traffic {
-    /// Counts the load for a while. Returns `None` if too many measurements are in progress.
+    /// Measures this node's client load for the key prefix and the duration in `form`. Returns `None` if too many measurements
+    /// are in progress.
     pub async fn measure(&self, form: TopForm) -> Option<TopReplyForm> {
         let measurement = Arc::new(Mutex::new(Measurement::new(form.prefix.clone())));
         {
@@ -62,8 +63,8 @@ impl Traffic {
             all.push(Arc::downgrade(&measurement));
         }
         tokio::time::sleep(form.duration()).await;
-        // Swap in an empty measurement, which is discarded. It absorbs the requests that end while the open watches are being
-        // counted below.
+        // Take the result out, and leave an empty measurement in its place. Requests that end while the open watches are counted
+        // below go into that one, and are discarded.
         let mut ended = std::mem::replace(&mut *lock_anyway(&measurement), Measurement::new(form.prefix));
         self.count_watches(&mut ended).await;
         Some(ended.finish())

@@ -1,11 +1,12 @@
 //! Reads a request's body, and reserves memory for it.
 //!
 //! A small body is read first, and only then waits for memory in the [input account](super::input), so a slow client cannot
-//! stall others. A large body waits for its memory as soon as its length is known, and must then keep arriving ([`stalls`]).
+//! stall others. A large body waits for memory as soon as its length is known. Once it has the memory, it must keep arriving
+//! ([`stalls`]).
 //!
 //! Behind a proxy, an unread body that waits for memory can block the other bodies on its connection. Once that happens, the
-//! connection's large bodies are read before they get their memory. Meanwhile they are charged to the [open
-//! account](super::open), or refused if they do not fit there.
+//! connection's large bodies are read before they get their memory. Until then they are charged to the [open
+//! account](super::open), the budget for open connections and calls, and are refused if they do not fit in it.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -32,12 +33,12 @@ use crate::auth::policy::Policy;
 use crate::error::ApiError;
 use crate::refusal::shortened;
 
-/// Bytes of a refused body that are read and discarded, so that the client sees the refusal and not a broken
-/// connection.
+/// Maximum number of bytes that are read and discarded from the body of a refused request. Draining the body lets the client see
+/// the error response instead of a broken connection.
 const HTTP_DRAIN_MAX_BYTES: usize = 16 * 1024 * 1024;
 
-/// Maximum number of objects and commas in JSON that is parsed in the request's own async task, which takes about a millisecond.
-/// JSON with more is parsed on another thread.
+/// Maximum number of `{` and `,` characters in JSON that is parsed directly in the request's async task. Parsing that much takes
+/// about a millisecond. JSON with more is parsed on another thread.
 const PARSE_IN_TASK_MAX_COUNT: usize = 2_048;
 
 /// A parsed body with its reserved memory. Keep `held` for as long as any data from `value` is in use.
@@ -116,7 +117,8 @@ impl RawBody {
         Ok(body)
     }
 
-    /// Like [`Self::take`], but `length` works out from the body's first bytes how much memory the body needs.
+    /// Like [`Self::take`], but the caller supplies the body's length. `length` receives the bytes read so far, and returns the
+    /// number of bytes to reserve, or `None` if that is not known yet.
     pub(crate) async fn take_framed(
         request: &mut Request,
         shared: &Shared,
@@ -182,7 +184,7 @@ async fn read(
                 Priority::Bulk,
                 read_bytes.saturating_sub(UNCHARGED_MAX_BYTES),
             )?;
-            // The future is boxed, so that it takes memory only if the body has not arrived yet.
+            // This future runs only if the body has not arrived yet. It is boxed so that other requests do not pay for its size.
             Err(Box::pin(stalls::must_give_way(shared, sender, false)).await)
         };
         let has_more = tokio::select! {
@@ -241,7 +243,7 @@ pub(crate) async fn read_beyond(body: &mut Body, bytes: &mut Bytes, length: usiz
     Ok(())
 }
 
-/// Appends the next frame of a body. Returns false at its end.
+/// Reads the next frame of `body`, and appends its data to `bytes`. Returns false if the body has ended.
 pub(crate) async fn read_more(body: &mut Body, bytes: &mut Bytes) -> Result<bool, ApiError> {
     let Some(frame) = body.frame().await else { return Ok(false) };
     let frame = frame.map_err(|error| ApiError::BrokenBody { reason: error.to_string() })?;

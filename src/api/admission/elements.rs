@@ -1,10 +1,10 @@
 //! Counts the list elements of an encoded request, such as the operations of a transaction, without decoding it.
 //!
-//! An element takes as few as two bytes on the wire, but hundreds once it is decoded. So a request reserves memory for the
-//! counted elements before it is decoded. This is the second of the four places at which a request may wait for admission.
+//! An element takes as few as two bytes on the wire, but hundreds once it is decoded. So a request reserves memory for its
+//! elements before it is decoded. This is the second of the four admission stages at which a request may wait.
 //!
 //! # Invariants
-//! Counting allocates nothing. Even for malformed input, the count is never lower than the number of elements that the decoder builds.
+//! Counting allocates nothing. Even for malformed input, the count is at least the number of elements that the decoder builds.
 
 use std::sync::LazyLock;
 
@@ -21,8 +21,8 @@ use crate::auth::authenticate::Credentials;
 #[cfg(test)]
 mod tests;
 
-/// Maximum number of protobuf fields in a message that is decoded in the request's own async task, which takes about a
-/// millisecond. A transaction without nesting that is within etcd's default limits has fewer.
+/// Maximum number of protobuf fields in a message that is decoded directly in the request's async task. Decoding that many takes
+/// about a millisecond. A flat transaction within etcd's default limits has fewer fields.
 pub(crate) const IN_TASK_MAX_FIELDS: usize = 4_096;
 
 /// The deepest nesting of messages that is scanned. prost 0.14 refuses more than 100 levels.
@@ -37,16 +37,18 @@ pub(crate) fn describe(name: &str) -> MessageDescriptor {
     POOL.get_message_by_name(name).expect("all messages are described")
 }
 
-/// Refuses more elements than any transaction may have.
+/// Returns `TooManyOps` if `count` exceeds the fixed maximum number of comparisons and operations in a transaction, nested ones
+/// included.
 pub(crate) fn ensure_within_ceiling(count: usize) -> Result<(), KvError> {
     let max_ops = limits::TXN_NESTED_OPS_CEILING_COUNT;
     if count > max_ops { Err(KvError::TooManyOps { ops: count, max_ops }) } else { Ok(()) }
 }
 
-/// Reserves memory to decode `count` list elements, such as operations.
+/// Reserves memory to decode `count` list elements, such as operations. Returns `None` if so few elements need no reservation.
 ///
-/// Refuses a count above the fixed ceiling. Also refuses a count whose memory would exceed the node's headroom (its memory
-/// outside all budgets), unless a transaction without nesting may have that many elements.
+/// Refuses a count above `TXN_NESTED_OPS_CEILING_COUNT`. Also refuses a count that needs more memory than the node's headroom
+/// (its memory outside all budgets). The headroom check does not apply to counts that the configured limits allow in a flat
+/// transaction.
 pub(crate) async fn reserve(
     shared: &Shared,
     sender: &Credentials,
@@ -66,8 +68,8 @@ pub(crate) async fn reserve(
     sender.deadline().suspend_for(Box::pin(shared.replies.reserve_operations(sender.flow(), count))).await
 }
 
-/// Describes which fields of a protobuf message type are lists or nested messages. It has one row of such fields for the type
-/// itself, and one for each message type that it can contain.
+/// Describes which fields of a protobuf message type are lists or nested messages. Row 0 holds these fields for the type itself.
+/// Each message type that can be nested in it has a further row.
 pub(crate) struct Shape(Vec<Vec<Field>>);
 
 /// A field that is a list or a message.
@@ -98,7 +100,7 @@ impl Shape {
         Self(rows)
     }
 
-    /// Counts the list elements of a message, which can take milliseconds.
+    /// Counts the list elements in an encoded message, including those of nested messages. This can take milliseconds.
     pub(crate) fn count(&self, message: &[u8]) -> usize {
         self.count_within(message, usize::MAX).expect("each field has at least one byte")
     }
@@ -151,7 +153,8 @@ impl Scan<'_> {
     }
 }
 
-/// Reads the varint after a field's key, if it has one, and returns how many bytes of the field are left.
+/// Returns how many bytes of a protobuf field remain to be skipped. `rest` must start just after the field's key. A varint value
+/// or a length prefix is consumed from `rest`, and not counted. Returns `None` if that varint is malformed.
 pub(crate) fn content_length(wire_type: WireType, rest: &mut &[u8]) -> Option<usize> {
     match wire_type {
         WireType::Varint => decode_varint(rest).ok().map(|_| 0),

@@ -1,7 +1,8 @@
-//! Limits the memory for the bodies of requests in flight. This input account is the first place at which a request may wait.
+//! Limits the memory for the bodies of requests in flight. This budget, the input account, is the first admission stage at which
+//! a request may wait.
 //!
-//! A write holds the memory of its body while it waits for its turn to be replicated (the write window). So small writes, other
-//! small requests and large bodies each have their own queue, and no number of writes can delay reads and lease renewals here.
+//! A write keeps its body's memory while it waits for its turn to be replicated (the write window). So small writes, other small
+//! requests and large bodies each have their own queue, and writes cannot delay reads and lease renewals here.
 //!
 //! # Invariants
 //! - A body reserves all of its memory at once. Bodies that each held a part could deadlock while waiting for the rest.
@@ -23,15 +24,16 @@ pub(super) const SMALL_MAX_BYTES: usize = 64 * 1024;
 /// Maximum number of small bodies that may wait for memory in each of the two queues for small requests.
 const SMALL_WAITING_MAX_COUNT: usize = 32_768;
 
-/// Maximum number of large bodies that may wait for memory. Even if each fills its HTTP/2 stream window, the unread bytes stay
-/// below the largest flow-control window that a connection can have.
+/// Maximum number of large bodies that may wait for memory. Each waiting body can fill its HTTP/2 stream window with unread
+/// bytes. This limit keeps their sum below HTTP/2's maximum connection window.
 const LARGE_WAITING_MAX_COUNT: usize = 4_096;
 
 const _: () = assert!(
     LARGE_WAITING_MAX_COUNT * aspen_store::memory::MemorySizes::LARGEST.stream_window_bytes < 1 << 31
 );
 
-/// Bytes of a waiting body that are not charged separately, because the fixed memory charge of each call includes them.
+/// While a body waits, its buffered bytes are charged to the node's memory budget, except for this many. The fixed charge for
+/// each call already covers them.
 pub(super) const UNCHARGED_MAX_BYTES: usize = 1024;
 
 /// The memory for request bodies, divided among three queues: small writes, other small requests, and large bodies.
@@ -50,12 +52,13 @@ pub(crate) struct Queue {
     share_bytes: usize,
 }
 
-/// The memory of a body, and of the elements that were decoded from it.
+/// The memory reservations for a request body and for the list elements decoded from it. Dropping it releases both.
 pub(crate) struct BodyBudget {
     bytes: Permit,
     share_bytes: usize,
     pub(crate) elements: Option<Permit>,
-    /// Whether the body is so long, or has so many operations, that its write must run outside the threads of async tasks.
+    /// Whether the body is long or has many operations. Such a write must run on a separate thread, so that it does not block
+    /// other async tasks.
     pub(crate) is_large: bool,
 }
 
@@ -122,8 +125,8 @@ impl BodyBudget {
         self.bytes.keep(bytes.max(self.share_bytes));
     }
 
-    /// Releases a body's memory in its queue, and charges the body of `bytes` to the account for open calls instead. This is for
-    /// calls that may last for hours, such as a wait for a lock.
+    /// Releases the body's reservation in the input queue, and returns a charge against the budget for open calls instead.
+    /// `bytes` is the body's length. Used for calls that may last for hours, such as waiting for a lock.
     pub(crate) fn leave_queue(
         &mut self,
         shared: &Shared,

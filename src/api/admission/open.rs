@@ -1,12 +1,12 @@
 //! Counts and limits the memory of what clients keep open: connections, calls, watches, and the bytes that are buffered for them.
 //!
-//! A charge to this account succeeds or fails at once, because a waiting call would take memory too. As the account fills, it
-//! refuses the lowest [`Priority`] first. Each connection also has a small allowance of memory to itself, so a client with a few
-//! small calls is served however full the account is.
+//! This memory budget is called the open account, and a reservation in it is a charge. A charge succeeds or fails at once,
+//! because a waiting call would take memory too. As the account fills, it refuses the lowest [`Priority`] first. Each connection
+//! also has a small private allowance, so a client with a few small calls is served however full the account is.
 //!
 //! # Invariants
 //! - The sum of all charges stays within the account's capacity.
-//! - Connections and streams may stay idle for ever, so they are refused while there is still memory left for writes.
+//! - Connections and streams may stay idle for ever, so new ones are refused early enough to leave memory for writes.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -22,7 +22,8 @@ use crate::server::connection::Connection;
 /// about three quarters of this.
 pub(crate) const CONNECTION_BYTES: usize = 36 * 1024 + ALLOWANCE_BYTES;
 
-/// The memory that each connection may still use while the shared account is full: two small calls, or a stream with a watch.
+/// The private memory that each connection may use even while the shared budget is full. It is enough for two small calls, or a
+/// stream with a watch.
 const ALLOWANCE_BYTES: usize = 16 * 1024;
 
 /// The memory that is charged for each call in addition to its headers: its future, its HTTP/2 stream, and a short body or reply.
@@ -31,55 +32,55 @@ pub(crate) const CALL_BYTES: usize = 7 * 1024;
 /// The memory that a stream takes in addition to that of a call: its state, and a few short messages.
 pub(crate) const STREAM_BYTES: usize = 6 * 1024;
 
-/// Each of the four highest priorities has a reserve of memory that lower priorities cannot use. Its size is the account's
-/// capacity divided by this number.
+/// Each of the four highest priorities has a memory reserve that lower priorities cannot use. Each reserve is the
+/// `OpenAccount`'s capacity divided by this number, up to `RESERVE_MAX_BYTES`.
 const RESERVE_DIVISOR: usize = 64;
 
-/// Maximum size of the reserve that one priority has, and that lower priorities cannot use. It is enough for thousands of calls.
+/// Maximum size of each priority's memory reserve, which lower priorities cannot use. It is enough for thousands of calls.
 const RESERVE_MAX_BYTES: usize = 16 * 1024 * 1024;
 
-/// The account's capacity divided by this is the memory for optional buffers, which only make things faster.
+/// One part in this many of the `OpenAccount`'s capacity is reserved for optional buffers, which only improve speed.
 const SPARE_DIVISOR: usize = 20;
 
-/// Limits the rate of refusals: one refusal a second is allowed for each this many bytes of the account's capacity. Refusals
-/// take memory too, because h2 keeps half a kilobyte for five seconds for each refused stream.
+/// Sets the rate limit on refused calls: the node allows `capacity_bytes / BYTES_PER_REFUSAL` refusals per second. Refusals take
+/// memory too, because h2 keeps half a kilobyte for five seconds for each refused stream.
 const BYTES_PER_REFUSAL: usize = 20 * 1024;
 
-/// The burst that the rate limit on refusals tolerates, as a time at the allowed rate. Beyond it, each refusal pauses its
-/// connection. This is also about the longest pause.
+/// The burst size of the rate limit on refused calls: this much time's worth of refusals at the allowed rate. After such a
+/// burst, each further refusal pauses reading from its connection, for up to about this long.
 const REFUSAL_BURST: Duration = Duration::from_secs(2);
 
-/// The priority of a charge, which decides how full the account may be for the charge to succeed. The variants go from the
-/// lowest priority, which is refused first, to the highest.
+/// The priority of a memory charge. The higher it is, the fuller the `OpenAccount` may be for the charge to succeed. The
+/// variants go from the lowest priority, which is refused first, to the highest.
 #[derive(Clone, Copy)]
 pub(crate) enum Priority {
-    /// The calls of connections on which no request was authorized yet, or which are beyond the limit on connections.
+    /// Calls on a connection that has had no authorized request yet, or that exceeds the connection limit.
     Unauthenticated,
-    /// Writes and waiting bodies, which come in bursts and can be retried.
+    /// Writes, and the buffered bytes of request bodies that are waiting. Both come in bursts and can be retried.
     Bulk,
     /// Streams, watches, and calls that wait for a lock.
     Stream,
     /// All other calls, such as reads, and the messages of streams.
     Call,
     Connection,
-    /// A reply that exists already, such as the metrics.
+    /// A reply that has already been built, such as the metrics page.
     Reply,
 }
 
-/// Counts and limits the memory of what clients keep open: connections, calls, watches and their buffers. Clones share it.
+/// The memory budget for what clients keep open: connections, calls, watches and their buffers. Clones share the same budget.
 #[derive(Clone)]
 pub(crate) struct OpenAccount {
     used_bytes: Arc<AtomicUsize>,
     /// The part of `used_bytes` that has the priority `Bulk`.
     used_bulk_bytes: Arc<AtomicUsize>,
     used_spare_bytes: Arc<AtomicUsize>,
-    /// The state of the rate limit on refusals. Each refusal moves this time further into the future. If it is then more than
-    /// `REFUSAL_BURST` ahead of now, the refused connection is paused.
+    /// The state of the rate limit on refused calls. Each refusal moves this time further into the future. If it is then more
+    /// than `REFUSAL_BURST` ahead of now, reading from the refused call's connection is paused.
     refusals_end: Arc<Mutex<Instant>>,
     capacity_bytes: usize,
 }
 
-/// A number of bytes that are charged to the shared account, or to a connection's own allowance. Dropping it releases them.
+/// Reserved memory, counted against the `OpenAccount` or against a connection's private allowance. Dropping it releases the bytes.
 pub(crate) struct Charge {
     used_bytes: Arc<AtomicUsize>,
     used_bulk_bytes: Option<Arc<AtomicUsize>>,
@@ -98,7 +99,7 @@ impl OpenAccount {
         }
     }
 
-    /// Charges the account, unless it is too full for this priority.
+    /// Reserves `bytes` of this budget. Returns `None` if that would exceed the limit for `priority`.
     pub(crate) fn try_charge(&self, priority: Priority, bytes: usize) -> Option<Charge> {
         let idle_max_bytes = self.idle_limit_bytes(priority) + self.used_bulk_bytes.load(Ordering::Relaxed);
         let mut charge =
@@ -110,12 +111,14 @@ impl OpenAccount {
         Some(charge)
     }
 
-    /// Charges an optional buffer to a separate part of the account, so that such buffers never cause a request to be refused.
+    /// Reserves `bytes` for an optional buffer, or returns `None` if they do not fit. Optional buffers have a separate part of
+    /// the budget, so they never cause a request to be refused.
     pub(crate) fn try_spare(&self, bytes: usize) -> Option<Charge> {
         Charge::within(&self.used_spare_bytes, bytes, self.capacity_bytes / SPARE_DIVISOR)
     }
 
-    /// Charges the account or, if it is too full, the small allowance of memory that each connection has to itself.
+    /// Reserves `bytes` of this budget or, if it is too full for `priority`, of the connection's small private allowance. Fails
+    /// with `OpenFull` if neither has enough.
     pub(crate) fn charge(
         &self,
         connection: &Connection,
@@ -127,7 +130,8 @@ impl OpenAccount {
             .ok_or_else(|| self.refuse(connection))
     }
 
-    /// Returns the error for a full account. Refusals take memory too, so a flood of them pauses the connections that cause it.
+    /// Counts a refusal against the rate limit on refusals, and returns the `OpenFull` error. If the limit is exceeded, reading
+    /// from `connection` is paused, because refusals take memory too.
     fn refuse(&self, connection: &Connection) -> ApiError {
         let per_second = u32::try_from(self.capacity_bytes / BYTES_PER_REFUSAL).unwrap_or(u32::MAX);
         let mut end = self.refusals_end.lock().unwrap_or_else(PoisonError::into_inner);
@@ -137,7 +141,7 @@ impl OpenAccount {
         ApiError::OpenFull { max_bytes: self.capacity_bytes }
     }
 
-    /// Charges the fixed memory of a call and the bytes of its headers, before its body is read.
+    /// Reserves the memory for a call before its body is read: `CALL_BYTES` plus the size of its headers and URL.
     pub(crate) fn charge_call(&self, connection: &Connection, request: &Request) -> Result<Charge, ApiError> {
         let priority = match request.uri().path() {
             _ if connection.is_unauthenticated() || connection.is_for_probe => Priority::Unauthenticated,
@@ -151,8 +155,8 @@ impl OpenAccount {
         self.charge(connection, priority, CALL_BYTES + head_bytes)
     }
 
-    /// The limit on the account's usage for a charge of this priority, not counting the memory of writes (`Priority::Bulk`).
-    /// Writes are left out so that a flood of them does not lock out new connections.
+    /// Returns the memory usage up to which a charge of this priority succeeds. `Priority::Bulk` memory, mostly writes, does not
+    /// count towards this limit, so that a flood of writes does not lock out new connections.
     pub(crate) fn idle_limit_bytes(&self, priority: Priority) -> usize {
         match priority {
             Priority::Stream => self.limit_bytes(Priority::Bulk) - 3 * self.reserve_bytes(),
@@ -175,7 +179,8 @@ impl OpenAccount {
 }
 
 impl Charge {
-    /// Adds to a counter, unless it would exceed `max_bytes`.
+    /// Adds `bytes` to the counter `used_bytes`, and returns a `Charge` that subtracts them when dropped. Returns `None` if the
+    /// counter would exceed `max_bytes`.
     pub(crate) fn within(used_bytes: &Arc<AtomicUsize>, bytes: usize, max_bytes: usize) -> Option<Self> {
         let add = |used: usize| Some(used + bytes).filter(|sum| *sum <= max_bytes);
         used_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;

@@ -1,7 +1,8 @@
-//! Ties a reply to its reserved memory, which is the last thing that a request may wait for.
+//! Keeps a reply's memory reserved until the reply is sent. Waiting for this memory is the last of the four admission stages.
 //!
-//! The service reserves that memory while it reads ([`ReplyMemory`](aspen_service::read::reply_memory::ReplyMemory)). A handler puts the
-//! [`ReplyShare`] among the extensions of its response, and [`sending`](super::sending) holds it until the reply is sent.
+//! The service reserves the memory while it reads the reply's data
+//! ([`ReplyMemory`](aspen_service::read::reply_memory::ReplyMemory)). A handler puts the reservation, a [`ReplyShare`], into its
+//! response's extensions, and [`sending`](super::sending) holds it until the reply is sent.
 
 use aspen_model::{KvError, ReplyShare};
 use aspen_store::runtime;
@@ -15,13 +16,15 @@ use crate::Shared;
 use crate::auth::authenticate::Credentials;
 use crate::error::ApiError;
 
-/// Replies up to this length are not charged, because an HTTP/2 stream takes about as much memory by itself.
+/// Replies up to this length hold no memory reservation, because their HTTP/2 stream takes about as much memory anyway.
 const SHORT_REPLY_MAX_BYTES: usize = 4 * 1024;
 
-/// Size of a reply's keys and values above which a blocking thread writes its JSON. A full page takes milliseconds.
+/// If a reply's keys and values exceed this size, its JSON is encoded on a blocking thread. Encoding a full page of results
+/// takes milliseconds.
 const LONG_REPLY_BYTES: usize = 64 * 1024;
 
-/// Returns the reserved memory that a response must hold until it is sent, or `None` if the reply is too short to be charged.
+/// Returns `share`, a reply's memory reservation, if the response must hold it until it is sent. For a short reply, releases the
+/// reservation and returns `None`.
 pub(crate) fn share_of(reply_bytes: usize, share: ReplyShare) -> Option<ReplyShare> {
     (reply_bytes > SHORT_REPLY_MAX_BYTES).then_some(share)
 }
@@ -32,7 +35,8 @@ pub(crate) fn json(json: Vec<u8>, share: ReplyShare) -> Response {
     (TYPE, share_of(json.len(), share).map(Extension), json).into_response()
 }
 
-/// Wraps `bytes` so that `kept`, such as their reserved memory, lives until their last slice is dropped.
+/// Wraps `bytes` in a `Bytes` that also owns `kept`, such as a memory reservation. `kept` is dropped with the last clone or
+/// slice of the result.
 pub(crate) fn held(bytes: impl AsRef<[u8]> + Send + 'static, kept: impl Send + 'static) -> Bytes {
     struct Held<B, K>(B, K);
     impl<B: AsRef<[u8]>, K> AsRef<[u8]> for Held<B, K> {
@@ -43,7 +47,7 @@ pub(crate) fn held(bytes: impl AsRef<[u8]> + Send + 'static, kept: impl Send + '
     Bytes::from_owner(Held(bytes, kept))
 }
 
-/// Runs `work`, which encodes a reply as text. Above `LONG_REPLY_BYTES` it runs on a blocking thread.
+/// Runs `work`, which encodes a reply as text. If `reply_bytes` exceeds `LONG_REPLY_BYTES`, it runs on a blocking thread.
 pub(crate) async fn write_out<T: Send + 'static>(
     reply_bytes: usize,
     work: impl FnOnce() -> T + Send + 'static,

@@ -1,12 +1,12 @@
-//! Hands replies to their connections in small chunks, called pieces, and takes the memory back from clients that stop reading.
+//! Passes replies to their connections in small chunks, called pieces, and reclaims memory from clients that stop reading.
 //!
-//! hyper does not poll a reply whose client reads nothing. So a task checks the replies that wait for their clients, and drops a
-//! stalled one if other requests wait for memory. Its client gets a reset when it reads again, and the other streams of its
-//! connection go on.
+//! hyper does not poll a reply while its client reads nothing. So a separate task checks the replies that wait for their
+//! clients, and drops a stalled one if other requests wait for memory. When that client reads again, it gets a stream reset. The
+//! other streams of its connection continue.
 //!
 //! # Invariants
-//! - A piece is a copy, so a dropped reply leaves only its unsent pieces.
-//! - Each unsent piece is charged, except for one short piece that the charge of its call covers.
+//! - A piece is a copy, so dropping a reply frees all its memory except the pieces that are already queued for sending.
+//! - Each queued piece is charged to the node's memory budget, except for one short piece that the call's fixed charge covers.
 //! - A dropped reply ends with an error, and so never looks complete.
 
 #[cfg(test)]
@@ -45,31 +45,31 @@ const PIECE_OVERHEAD_BYTES: usize = 512;
 /// reply's revision was compacted meanwhile, the reply prevents the state's database file from reusing pages.
 const IDLE_CHECKS_MAX_COUNT: u32 = 1_200;
 
-/// The response extension that marks a streaming response. Its client may stop reading for as long as no other request needs the
-/// stream's memory.
+/// The response extension that marks a streaming response. A stream's client may pause reading indefinitely, unless another
+/// request needs the stream's memory.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Streamed {
     Messages,
-    /// JSON lines from etcd's gateway. With HTTP/1.1 a line is not split across chunks, because some clients parse each chunk by
-    /// itself.
+    /// A stream of JSON lines from the etcd JSON gateway. With HTTP/1.1 a line is not split across chunks, because some clients
+    /// parse each chunk by itself.
     Lines,
 }
 
-/// The replies that have waited for their clients to read, and that the next stall check examines.
+/// The list of replies that the next stall check examines. A reply is added when it starts to wait for its client to read.
 pub(crate) type Unsent = Mutex<Vec<Weak<Mutex<Transfer>>>>;
 
 /// The body of any response of the client port.
 pub(crate) enum Sending {
-    /// A short reply, with the memory charge of its call. The charge is attached to the reply's first bytes, because h2 may
-    /// still buffer them after the body has ended.
+    /// A short reply, with its call's memory reservation. The reservation is attached to the reply's first data frame, because
+    /// h2 may still buffer that frame after the body has ended.
     Short(Body, Option<Charge>),
     InPieces(Arc<Mutex<Transfer>>),
 }
 
-/// A long reply or a stream, which is handed to its connection in chunks.
+/// A long reply or a stream, which is passed to its connection in chunks.
 ///
-/// A chunk must not hold a reference to its `Transfer`. h2 drops chunks while it holds the connection's lock, and the body of a
-/// stream takes that same lock.
+/// A chunk must not hold a reference to its `Transfer`, or a deadlock is possible. h2 drops chunks while it holds the
+/// connection's lock, and dropping a stream's body takes that same lock.
 pub(crate) struct Transfer {
     shared: Arc<Shared>,
     flow: Flow,
@@ -90,20 +90,21 @@ struct Content {
 
 #[derive(Default)]
 struct Progress {
-    /// Whether the reply waits for its client, and not for this node.
+    /// Whether the reply is waiting for its client to read, rather than for this node to produce more data.
     awaits_client: bool,
-    /// The bytes handed to the connection, and the stall checks that have passed, since the client last read `STEP_BYTES`.
+    /// Two counters: the bytes passed to the connection, and the number of stall checks. A stall check resets both if the client
+    /// has read `STEP_BYTES`, or if the reply is not waiting for the client.
     handed_bytes: usize,
     checks_count: u32,
     /// Whether the reply is in the list for the next stall check, [`Unsent`].
     is_listed: bool,
-    /// Tracks the one chunk that a reply may queue without charging its memory. The channel closes once the connection has sent
-    /// that chunk.
+    /// Completes when the connection has sent this reply's last uncharged chunk (one with no memory reservation of its own). A
+    /// reply may have only one such chunk queued.
     uncharged: Option<oneshot::Receiver<()>>,
 }
 
-/// Prepares a response for sending. The response keeps its memory reserved until it is sent: both `call`, the charge for the
-/// call itself, and any [`ReplyShare`] among its extensions.
+/// Wraps a response's body so that its memory stays reserved until it is sent. That covers `call`, the reservation for the call
+/// itself, and any [`ReplyShare`] in the response's extensions. Long replies and streams are sent in chunks.
 pub(crate) fn send(
     shared: Arc<Shared>,
     flow: Flow,
@@ -233,10 +234,11 @@ fn must_give_way(shared: &Shared, is_stream: bool, checks_count: u32) -> bool {
     let is_refused = |priority| shared.open.try_charge(priority, CALL_BYTES).is_none();
     match &shared.api.service {
         _ if checks_count <= STALLED_CHECKS_COUNT => false,
-        // A stream's unread messages are charged to the open account, so a stalled stream is dropped once that account refuses writes.
+        // A stream's unread messages are charged to the `OpenAccount`. So drop a stalled stream once that budget is too full to
+        // admit writes.
         _ if is_stream && is_refused(Priority::Bulk) => true,
-        // A JSON line of etcd's gateway is waiting for memory from the `spare` pool. Both replies and streams can hold that
-        // memory, so either kind is dropped.
+        // A line of the etcd JSON gateway is waiting for memory from the `spare` pool. Both replies and streams can hold that
+        // memory, so drop this stalled response whichever it is.
         _ if shared.replies.spare.has_waiter_of(|_| true) => true,
         Some(service) if is_stream => service.replica.reader().is_short_of_event_memory(),
         _ => shared.replies.is_short() || is_refused(Priority::Call) || checks_count > IDLE_CHECKS_MAX_COUNT,

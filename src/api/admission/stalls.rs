@@ -1,8 +1,9 @@
 //! Detects request bodies that have stopped arriving, and frees their memory for the requests that wait for it.
 //!
-//! A body is stalled if three seconds pass before its next [`STEP_BYTES`] have arrived. But an HTTP/2 client interleaves its
-//! bodies, so on a slow link a body may wait much longer for its turn. So while its connection is busy and no later body has
-//! overtaken it, a stalled body gives up its memory only to requests of other connections.
+//! A body is stalled if its next [`STEP_BYTES`] take more than three seconds to arrive. But an HTTP/2 client interleaves its
+//! bodies, so on a slow link a body may wait much longer for its turn. A body is assumed to be waiting for its turn while its
+//! connection keeps receiving data and no later body has finished first. Such a body loses its memory only to requests of other
+//! connections.
 
 use std::time::Duration;
 
@@ -10,7 +11,8 @@ use crate::Shared;
 use crate::auth::authenticate::Credentials;
 use crate::error::ApiError;
 
-/// The bytes that a client must send or read to show progress: almost a full HTTP/2 frame. A body at 6 kB/s keeps its memory.
+/// The bytes that a client must send or read within three seconds, or else count as stalled. This is almost a full HTTP/2 frame,
+/// and 6 kB/s is fast enough.
 pub(super) const STEP_BYTES: usize = 16_000;
 
 pub(super) const CHECK_INTERVAL_MS: u64 = 250;
@@ -19,14 +21,14 @@ pub(super) const CHECK_INTERVAL_MS: u64 = 250;
 /// elapsed time, so that a long pause of this node counts as only one check.
 pub(super) const STALLED_CHECKS_COUNT: u32 = 12;
 
-/// Maximum number of stall checks (two minutes) during which a body's deadline is extended because other bodies are arriving on
-/// its connection. In that time, 900 bodies can each send one frame at 1 Mbit/s.
+/// While other bodies arrive on the same connection, a waiting body's deadline is extended, for at most this many stall checks
+/// (two minutes). That is long enough for 900 bodies to send one frame each at 1 Mbit/s.
 const TURN_CHECKS_MAX_COUNT: u32 = 480;
 
-/// Watches a request body for a stall, while the caller waits for the body's next `STEP_BYTES`. It extends the request's
-/// deadline while other bodies are arriving on the same connection.
+/// Detects a stalled request body. The caller runs this future while it waits for the body's next `STEP_BYTES`. While other
+/// bodies arrive on the same connection, it extends the request's deadline.
 ///
-/// Returns an error if the body has stalled while it holds memory (`has_memory`) that another request waits for. Otherwise it
+/// Returns an error once the body has stalled, if it holds memory (`has_memory`) that another request waits for. Otherwise it
 /// never returns.
 pub(super) async fn must_give_way(shared: &Shared, sender: &Credentials, has_memory: bool) -> ApiError {
     let pool = &shared.input.large.turns;

@@ -1,12 +1,14 @@
-//! Limits the bytes of writes that this node has in flight. Further writes wait at the client port, before their deadline starts.
+//! Limits the bytes of writes that this node has in flight. Further writes wait at the client port, and the wait does not count
+//! against their deadline.
 //!
-//! Every write in flight delays the next client's write: on the wire, in the log and on each disk. So a node admits only a
-//! window of bytes, whose size adapts to the latency of its writes (`sizing.rs`). Small and large writes have separate windows.
+//! Every write in flight delays the next client's write: on the wire, in the log and on each disk. So a node admits writes only
+//! up to a byte limit, called the window. The window adapts to the latency of the node's writes (`sizing.rs`). Small and large
+//! writes have separate windows.
 //!
 //! # Invariants
-//! - A write that is refused or cancelled while it waits was not sent.
-//! - While this node has a leader, a write that is large or had to wait counts against the window until it ends, even if its
-//!   caller has gone. Otherwise a client with a short timeout could send faster than the cluster commits.
+//! - A write that is refused or cancelled while it waits has not been sent.
+//! - A write that is large or had to wait counts against the window until it ends, even if its caller has gone. Otherwise a
+//!   client with a short timeout could send faster than the cluster commits. This holds only while this node has a leader.
 
 mod sizing;
 
@@ -59,7 +61,7 @@ impl WriteWindows {
 }
 
 impl Window {
-    /// Runs an admitted write, and resizes the window by the time that it takes.
+    /// Runs an admitted write, measures its latency, and uses that to adjust the window (the limit on bytes in flight).
     async fn measure<T, F>(&self, bytes: usize, write: impl FnOnce() -> F) -> Result<T, KvError>
     where
         F: Future<Output = Result<T, KvError>>,
@@ -104,7 +106,8 @@ impl Window {
     }
 }
 
-/// Passes a request to `write` once it fits the limit on the bytes of writes in flight. Waiting connections take turns.
+/// Calls `write` with `request`, after waiting until the request fits within the limit on write bytes in flight. Waiting
+/// connections take turns. A read-only transaction without a session does not wait.
 pub(crate) async fn write_in_turn<T: Send + 'static, F>(
     shared: &Arc<Shared>,
     sender: &Credentials,
@@ -139,7 +142,8 @@ where
     written
 }
 
-/// Returns once this node has had no leader for as long as a write in flight would wait for one.
+/// Returns a `NoQuorum` error once this node has had no leader for `REQUEST_TIMEOUT_MS` without a break. An admitted write waits
+/// equally long for a leader.
 async fn leader_lost(service: &Services) -> KvError {
     let mut waited_ms = 0;
     while waited_ms < limits::REQUEST_TIMEOUT_MS {
@@ -149,7 +153,8 @@ async fn leader_lost(service: &Services) -> KvError {
     KvError::NoQuorum { waited_ms, reason: "this node has no contact with a leader".to_owned() }
 }
 
-/// An admitted write. If its caller goes while this node has a leader, it still counts in the window until its current attempt ends.
+/// A guard for an admitted write. If the caller drops it while this node has a leader, the write's current attempt finishes in a
+/// background task. Until then, the write still counts against the limit on bytes in flight.
 struct InFlight<'a, T: 'static> {
     shared: &'a Shared,
     service: &'a Services,

@@ -1,4 +1,4 @@
-//! Records who administers the cluster, and what each one does.
+//! Writes administrative operations to the audit log, with the name of the sender who requested each.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -16,13 +16,14 @@ use crate::error::ApiError;
 
 /// Writes the operations of one sender to the audit log.
 pub(crate) struct Audit {
-    /// Absent with the backend hiqlite, which has no audit log.
+    /// The services that write the audit log. `None` with the hiqlite backend, which has no audit log.
     service: Option<Services>,
     user: String,
 }
 
 impl Shared {
-    /// Returns the recorder for the operations of a caller who was authorized as an administrator.
+    /// Returns an `Audit` that records operations under the name of `caller`. The caller must already be authorized as an
+    /// administrator.
     pub(crate) fn audit(&self, caller: &Caller) -> Audit {
         let mut user = match (&caller.who, caller.credentials().connection.caller.user.get()) {
             (Who::Operator, _) => "node token".to_owned(),
@@ -47,17 +48,17 @@ impl FromRequestParts<Arc<Shared>> for Audit {
 }
 
 impl Audit {
-    /// Records that a backup has reached its destination.
+    /// Records in the audit log that a backup was stored at `location`.
     pub(crate) async fn note_backup(self, service: &Services, location: &str) -> Result<(), KvError> {
         service.audit.note_backup(&self.user, location).await
     }
 
-    /// Records that the sender has read the backup catalog, which is the state other than keys.
+    /// Records in the audit log that the sender has read the backup catalog: the leases, users, roles and clients.
     pub(crate) fn note_catalog(self, service: &Services) {
         service.audit.note_catalog(&self.user);
     }
 
-    /// Runs an operation and records it.
+    /// Runs `operation`, and records it in the audit log as `action` with `detail`. With the hiqlite backend, nothing is recorded.
     pub(crate) async fn run<T, E: Display>(
         self,
         action: &str,

@@ -22,12 +22,13 @@ use aspen_store::memory::fair_queue::Flow;
 /// the proxy, and may not be the real sender.
 const PROXY_HEADERS: [&str; 4] = ["forwarded", "x-forwarded-for", "x-real-ip", "via"];
 
-/// What a request's headers and connection say about its sender, and about how it wants to be served.
+/// The sender's token and connection, which identify it, and the options that the request's headers set, such as requiring a leader.
 #[derive(Clone)]
 pub(crate) struct Credentials {
     token: Option<Arc<[u8]>>,
-    /// When the request arrived with its token. The expiry of a user's token is checked against this time, not the current time.
-    /// Streams and waits for locks may outlive their token, and they check it again after each change of users.
+    /// The cluster time at which the request arrived, or 0 if it has no token. A user token's expiry is checked against this
+    /// time, not the current time. Streams and lock waits check their token again whenever users change, and must not fail then
+    /// just because it has expired.
     arrived_at_ms: u64,
     pub(crate) connection: Arc<Connection>,
     pub(crate) trace: Arc<Trace>,
@@ -53,7 +54,7 @@ impl Credentials {
                 "token" => sent = headers.get(name),
                 "authorization" => sent = sent.or(headers.get(name)),
                 "hasleader" => has_leader = headers.get(name),
-                // The JSON gateway takes gRPC's metadata under a prefix.
+                // Through the JSON gateway, gRPC metadata arrives in headers with the prefix `grpc-metadata-`.
                 "grpc-metadata-hasleader" => has_leader = has_leader.or(headers.get(name)),
                 name if PROXY_HEADERS.contains(&name) => {
                     proxy = PROXY_HEADERS.into_iter().find(|header| headers.contains_key(*header));
@@ -79,7 +80,7 @@ impl Credentials {
         }
     }
 
-    /// Identifies the sender's connection in the queues in which connections take turns.
+    /// Returns the ID of the sender's connection in fair queues, which serve connections in turn.
     pub(crate) fn flow(&self) -> Flow {
         Flow::of(&self.connection)
     }
@@ -115,9 +116,10 @@ fn token_in(header: &[u8], path: &str) -> Arc<[u8]> {
 #[derive(Clone)]
 pub(crate) struct Caller {
     pub(crate) who: Who,
-    /// The client whose `aspen connect` carries the request. Its permissions limit those of any token.
+    /// The client whose `aspen connect` tunnel the request came through, if any. The request is limited to this client's
+    /// permissions, even if its token has more.
     pub(crate) through: Option<Arc<Client>>,
-    /// The revision that this node's users and roles had when it identified the sender.
+    /// The auth revision (the version of users, roles and clients) that this node had when it identified the sender.
     pub(crate) auth_revision: u64,
     credentials: Credentials,
 }
@@ -130,12 +132,13 @@ pub(crate) enum Who {
     Operator,
     User(User),
     Client(Arc<Client>),
-    /// A sender without permissions, for this reason.
+    /// A sender without any permissions. The error says why.
     Nobody(AuthError),
 }
 
 impl Who {
-    /// Names the sender in the trace of its request, as the audit log would.
+    /// Records the sender's name in the request's `trace`, in the same format as the audit log. Does nothing for an anonymous or
+    /// refused sender.
     pub(crate) fn note_in(&self, trace: &Trace) {
         match self {
             Self::Operator => trace.note_user("node token", &[]),
@@ -155,7 +158,7 @@ impl Caller {
         &self.credentials.trace
     }
 
-    /// The user who sends the request, if a user does.
+    /// Returns the etcd user who sent the request, or `None` for any other kind of sender.
     pub(crate) fn user(&self) -> Option<&User> {
         match &self.who {
             Who::User(user) => Some(user),
@@ -167,8 +170,8 @@ impl Caller {
         self.user().is_some() || self.clients().next().is_some()
     }
 
-    /// The clients that must each be permitted to make the request: the client whose token it carries, and the client whose
-    /// `aspen connect` tunnel it came through. Either may be absent.
+    /// Returns the up to two clients whose permissions limit this request: the client whose token it carries, and the client
+    /// whose `aspen connect` tunnel it came through. The request must be allowed for each.
     pub(crate) fn clients(&self) -> impl Iterator<Item = &Arc<Client>> {
         let own = if let Who::Client(client) = &self.who { Some(client) } else { None };
         own.into_iter().chain(&self.through)

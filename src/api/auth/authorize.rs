@@ -1,8 +1,8 @@
 //! Enforces a route's [`Policy`] around its handler, for Aspen's own API and for etcd's.
 //!
-//! A member may not have applied a revocation that the leader has acknowledged. So it asks the leader for the current
-//! permissions before it serves a user or a client. The cluster cannot revoke the node's token or the machine's operators,
-//! and their requests never wait here.
+//! The leader may have acknowledged a revocation that this member has not applied yet. So the member asks the leader for the
+//! current permissions before it serves a user or a client. Requests with the node's token or from the machine's operators never
+//! wait for that, because the cluster cannot revoke their access.
 
 use std::time::Duration;
 
@@ -17,8 +17,8 @@ use crate::error::ApiError;
 use crate::server::connection::Channel;
 use crate::server::peer_uid::is_operator;
 
-/// Time that a diagnostic request waits for the current permissions from the leader, which may have just failed. It is short
-/// because `aspen status` gives a node only two seconds, in which the node must also collect the other members' reports.
+/// Time that a diagnostic request waits for the leader to send the current permissions. The leader may have just failed, so the
+/// wait is short: `aspen status` gives a node only two seconds, in which the node must also collect the other members' reports.
 const DIAGNOSIS_LEADER_WAIT_MS: u64 = 750;
 
 /// Time that a repair request, such as a forced election, waits for the current permissions from the leader. After that, this
@@ -29,7 +29,8 @@ const REPAIR_LEADER_WAIT_MS: u64 = 2_000;
 const _: () = assert!(2 * REPAIR_LEADER_WAIT_MS < aspen_model::limits::CLIENT_ATTEMPT_TIMEOUT_MS);
 
 impl Shared {
-    /// Runs a handler if the policy allows the sender to. For reads, it checks the sender again before it returns the result.
+    /// Runs `handler` if `policy` allows the sender. For reads and diagnostic requests, authorizes the sender again before
+    /// returning the result.
     pub(crate) async fn run_authorized<F: Future>(
         &self,
         policy: Policy,
@@ -63,22 +64,24 @@ impl Shared {
         let Who::Nobody(reason) = &caller.who else { return Ok(()) };
         let needs_identity = match caller.credentials().connection.channel {
             Channel::Plain | Channel::Tls(None) => self.api.access.needs_token(),
-            // Until `auth_enabled` takes effect, a certificate maps to no user. Its client is admitted, so that it can read the status.
+            // Until the setting `auth_enabled` takes effect, a client certificate maps to no user. Admit its holder anyway, so
+            // that it can read the node's status.
             Channel::Tls(Some(_)) => !matches!(reason, AuthError::NoUser),
             Channel::Unix | Channel::Tunnel { .. } => false,
         };
         if needs_identity || matches!(reason, AuthError::NotAdmitted) { Err(reason.clone()) } else { Ok(()) }
     }
 
-    /// Removes the checksums of the cluster secret from reports, unless the sender administers the cluster. They would
-    /// let any client rule out guesses of the secret.
+    /// Removes the cluster secret's checksum from each of `reports`, unless the sender is an administrator or operator. The
+    /// checksum would let any client test guesses of the secret.
     pub(crate) async fn redact(&self, sender: &Credentials, reports: Vec<&mut NodeReport>) {
         let mut checks: Vec<&mut Option<u16>> = Vec::new();
         for report in reports {
             let declaration = report.vitals.as_mut().and_then(|vitals| vitals.declaration.as_mut());
             checks.extend(declaration.map(|it| &mut it.secret_check).filter(|check| check.is_some()));
         }
-        // Finding the user of a local connection takes milliseconds, so it is skipped if there is nothing to remove.
+        // The operator check looks up the Unix user of a local connection, which takes milliseconds. So skip it if there is
+        // nothing to remove.
         if !checks.is_empty() && self.caller_among(Audience::Operators, sender).await.is_err() {
             for check in checks {
                 *check = None;
@@ -86,7 +89,8 @@ impl Shared {
         }
     }
 
-    /// Identifies a sender by the permissions that this node has now, and refuses one outside the audience.
+    /// Identifies the sender, and refuses it unless it belongs to `audience`. Uses this node's own copy of the permissions,
+    /// without asking the leader.
     pub(crate) async fn caller_among(
         &self,
         audience: Audience,
@@ -130,7 +134,8 @@ impl Shared {
         }
     }
 
-    /// Refuses a request whose sender is neither the user who runs the node nor root.
+    /// Refuses the request unless it comes from root or from the Unix user who runs the node. A request that a proxy has
+    /// forwarded is always refused.
     async fn ensure_operator(&self, credentials: &Credentials) -> Result<(), ApiError> {
         if let Some(header) = credentials.proxy {
             let reason = format!("the header '{header}' shows that a proxy forwarded the request");
@@ -153,7 +158,7 @@ async fn refresh_permissions(service: &Services, class: Class) -> Result<(), KvE
         Class::Repair => REPAIR_LEADER_WAIT_MS,
         Class::Read | Class::Change => {
             return match refresh.await {
-                // A node without a cluster knows only the clients of its own settings.
+                // The node has no cluster yet, so there is nothing to refresh: it knows only the clients in its own settings.
                 Ok(_) | Err(KvError::NotInitialized) => Ok(()),
                 Err(error) => Err(error),
             };

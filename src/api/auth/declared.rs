@@ -1,8 +1,10 @@
-//! Creates and updates the users and roles that this node's settings declare (ADR 0058). Each member does so, as `plan` decides.
+//! Creates and updates the users and roles that this node's settings declare (ADR 0058). Every member does this for its own
+//! settings, in repeated rounds. The module `plan` decides which changes a round makes.
 //!
 //! # Invariants
 //! - Nothing that depends on a password leaves the node, except its salted hash in the Raft log.
-//! - A change takes effect only on the auth revision for which it was planned, in one log entry with its audit record.
+//! - A change is applied only if the auth revision (the version of users and roles) is still the one for which it was planned.
+//!   The change and its audit record are one log entry.
 //! - While the settings, the users and the members' reports stay the same, nothing is written or hashed.
 
 mod findings;
@@ -35,24 +37,26 @@ use self::plan::Stored;
 use crate::ApiState;
 use crate::refusal::Refusal;
 
-/// Pause between two checks of the settings and of the auth revision. Both are in memory.
+/// Pause between two checks whether the settings, or the cluster's users and roles, have changed. A check reads only memory.
 const CHECK_INTERVAL_MS: u64 = 200;
 
-/// Pause between two polls of the members while nothing changes here, and after a failure.
+/// Pause between two polls of the other members' reports while this node's settings and the cluster's users are unchanged. Also
+/// the pause after a failed attempt to update the users.
 const POLL_INTERVAL_MS: u64 = 2_000;
 
-/// Maximum number of changes to users and roles that one round writes. It keeps rounds short, because reloaded settings take
-/// effect only in the next round.
+/// Maximum number of changes to users and roles that one reconciliation round writes. It keeps rounds short, because reloaded
+/// settings take effect only in the next round.
 const ROUND_CHANGES_MAX_COUNT: usize = 256;
 
-/// Longest time for which password hashing is deferred while the cluster version is still 1, as it briefly is in a new cluster.
-/// At version 1, passwords are hashed with Argon2, which etcd cannot verify if the data is later exported to it.
+/// Maximum time to delay hashing declared passwords while the cluster version is still 1, as it briefly is in a new cluster.
+/// Version 1 would hash them with Argon2, which etcd cannot verify if the data is later exported to etcd.
 const FIRST_VERSION_WAIT_MS: u64 = 10_000;
 
 const SOURCE: &str = "declared_users";
 const FAILURE: &str = "users_not_ensured";
 
-/// Keeps the cluster's users and roles as this node declares them. It never ends.
+/// Returns a future that keeps creating and updating the cluster's users and roles, so that they include those in this node's
+/// settings. It never completes.
 pub fn ensure_declared_users(api: ApiState, services: Services, data_dir: PathBuf) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let own = api.cluster.status().node_id;
@@ -63,7 +67,8 @@ pub fn ensure_declared_users(api: ApiState, services: Services, data_dir: PathBu
     })
 }
 
-/// Refuses the deletion of a user that a running member declares, because that member would create it again at once.
+/// Returns an error if a running member's settings declare `user`. Called before a user is deleted, because such a member would
+/// create it again at once.
 pub(crate) async fn ensure_undeclared(api: &ApiState, user: &str) -> Result<(), Status> {
     let entry = findings::user_entry(user);
     for view in api.agents.overview().await {
@@ -91,7 +96,7 @@ impl Rounds {
     async fn run(mut self) {
         let replica = self.services.replica.clone();
         let poll_interval = Duration::from_millis(POLL_INTERVAL_MS);
-        // The settings and the auth revision of the last round, if it had nothing to do.
+        // The settings and the auth revision that the last round saw, if that round found nothing to do. Otherwise `None`.
         let mut settled: Option<(Arc<Declared>, u64)> = None;
         let mut polled_at = Instant::now();
         loop {
@@ -151,7 +156,8 @@ impl Rounds {
         self.members.forget().await;
     }
 
-    /// Compares the declared users and roles with the stored ones, and makes some of the changes. Returns true if no work was left.
+    /// Runs one reconciliation round: compares the declared users and roles with the stored ones, and writes a limited batch of
+    /// the needed changes. Returns true if there was nothing to change, hash or verify.
     async fn round(&mut self, declared: &Arc<Declared>) -> Result<bool, Refusal> {
         let replica = self.services.replica.clone();
         Box::pin(self.services.state.catch_up()).await?;
@@ -233,9 +239,10 @@ fn awaits_cluster(refusal: &Refusal) -> bool {
     )
 }
 
-/// Reads the users and roles that the settings name. It blocks.
+/// Reads the stored state of the users and roles that `declared` names. This function blocks.
 fn read(reader: &StateReader, declared: &Declared) -> Result<Stored, StateError> {
-    // The auth revision is read first. If the rows are newer, every planned change is refused as outdated.
+    // Read the auth revision before the users and roles. If they change in between, the plan carries the older revision, so its
+    // changes are safely refused as outdated.
     let mark = reader.auth_mark();
     let view = reader.auth();
     let mut stored = Stored { revision: mark.revision, is_enabled: mark.is_enabled, ..Stored::default() };

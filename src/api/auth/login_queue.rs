@@ -20,8 +20,8 @@ use aspen_store::memory::fair_queue::{FairQueue, Flow, Permit};
 /// hash, this is enough for a queue of 6,000 logins.
 const LOGIN_WAIT_MS: u64 = 300_000;
 
-/// Interval at which a waiting login checks whether any client has meanwhile authenticated from its address. It is long because
-/// thousands of logins may be waiting.
+/// Interval at which a login from an unknown address checks whether any client has since authenticated from that address. If so,
+/// the login moves to the faster queue. The interval is long because thousands of logins may be waiting.
 const KNOWN_CHECK_INTERVAL_MS: u64 = 500;
 
 const UNKNOWN_SOURCES: Flow = Flow(0);
@@ -40,11 +40,12 @@ impl LoginQueue {
         Self { hasher: RandomState::new(), of_unknown_sources: queue(1), turns }
     }
 
-    /// Waits for a login's turn, which lasts until the permit is dropped.
+    /// Waits until this login may have its password checked. Hold the returned permit during the check. Fails if the wait times out.
     pub(crate) async fn turn(&self, sender: &Credentials) -> Result<Permit, Status> {
         let origin = sender.connection.origin.as_ref();
         let source = Flow(self.hasher.hash_one(origin.map(|origin| origin.source)));
-        // A fifth of the client's timeout is left for hashing. Otherwise a long queue would serve only clients about to give up.
+        // Wait for at most four fifths of the client's timeout, which leaves time for hashing. Otherwise a long queue would
+        // serve only clients that are about to give up.
         let wait = sender.timeout.map_or(Duration::MAX, |timeout| timeout * 4 / 5);
         let wait = wait.min(Duration::from_millis(LOGIN_WAIT_MS));
         let turn = self.turn_of(source, || origin.is_none_or(|origin| origin.is_known()), wait);

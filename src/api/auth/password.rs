@@ -29,10 +29,11 @@ const BCRYPT_MAX_COST: u32 = 16;
 /// bcrypt ignores input beyond this length, which includes the password's terminating zero.
 const BCRYPT_INPUT_MAX_BYTES: usize = 72;
 
-/// bcrypt requires this length, and Argon2 recommends it.
+/// Length of a password salt. bcrypt requires 16 bytes, and Argon2 recommends the same.
 pub(super) const SALT_BYTES: usize = 16;
 
-/// The hash of a new password in a cluster of this version.
+/// Hashes a new password with a random salt. Uses bcrypt if the cluster `version` and the password's length allow it, and Argon2
+/// otherwise.
 pub(crate) async fn hash(password: String, version: ClusterVersion) -> Result<String, Status> {
     hash_with_salt(password, rand::random(), version).await
 }
@@ -46,7 +47,7 @@ pub(super) async fn hash_with_salt(
     off_thread(move || hash_now(&password, salt, version)).await?.map_err(Status::internal)
 }
 
-/// The salt of a valid hash.
+/// Extracts the salt from a bcrypt or Argon2 hash. Returns `None` if the hash is invalid.
 pub(super) fn salt_of(hash: &[u8]) -> Option<[u8; SALT_BYTES]> {
     let hash = str::from_utf8(hash).ok()?;
     match hash.parse::<bcrypt::HashParts>() {
@@ -55,18 +56,18 @@ pub(super) fn salt_of(hash: &[u8]) -> Option<[u8; SALT_BYTES]> {
     }
 }
 
-/// A hash that etcd verifies. Like etcd, it uses only the start of a long password.
+/// Hashes a password with bcrypt, so that etcd can verify it. As in etcd, only the first 72 bytes of the password count.
 pub(crate) async fn hash_for_etcd(password: String) -> Result<String, Status> {
     let hashed = off_thread(move || bcrypt::hash(password, BCRYPT_COST)).await?;
     hashed.map_err(|error| Status::internal(error.to_string()))
 }
 
-/// Whether a password matches a hash. The hash is empty if the user has no password, or does not exist.
+/// Whether `password` matches `hash`. For a user who has no password or does not exist, pass an empty `hash`, which never matches.
 pub(crate) async fn verify(password: String, hash: Bytes, version: ClusterVersion) -> Result<bool, Status> {
     off_thread(move || verify_now(&password, &hash, version)).await
 }
 
-/// Whether etcd can verify a hash.
+/// Whether `hash` is a bcrypt hash, the only kind that etcd can verify.
 pub(crate) fn is_bcrypt(hash: &[u8]) -> bool {
     hash.starts_with(b"$2")
 }

@@ -32,12 +32,14 @@ const QUOTED_KEY_MAX_BYTES: usize = 200;
 /// change while it runs.
 const LEASE_CHECKS_MAX_COUNT: usize = 3;
 
-/// Number of leases whose keys are checked for permissions concurrently when leases are listed. The reads of one batch share a
-/// switch to another thread, and are few enough to delay other reads little.
+/// Listing leases requires permission to read their keys. This many leases are checked concurrently. The reads of one batch
+/// share one switch to another thread, and are too few to delay other reads much.
 const LISTED_LEASES_BATCH_COUNT: usize = 32;
 
 impl Caller {
-    /// Marks a write with the caller's auth revision, so that it is refused if permissions change before it is applied.
+    /// Adds to a write the auth revision (the version of users and roles) at which the caller was identified. The write is then
+    /// refused if permissions change before it is applied. A write with the node's token gets no revision, unless it came
+    /// through a client's tunnel.
     pub(crate) fn stamp(&self, request: Request) -> Request {
         let is_of_client = self.clients().next().is_some();
         let auth_revision =
@@ -45,7 +47,8 @@ impl Caller {
         Request { auth_revision, is_of_client, ..request }
     }
 
-    /// Refuses a sender without permissions.
+    /// Refuses a caller who is `Who::Nobody`, for example because of a missing or invalid token. All other callers pass, not
+    /// only users.
     pub(super) fn ensure_user(&self) -> Result<(), Refusal> {
         match &self.who {
             Who::Nobody(reason) => Err(reason.clone().into()),
@@ -53,7 +56,8 @@ impl Caller {
         }
     }
 
-    /// Refuses users without the role root. The permissions of clients are not checked.
+    /// Refuses a user who lacks the role root, and a caller who is `Who::Nobody`. Unlike `ensure_root`, it does not check the
+    /// permissions of clients.
     fn ensure_root_if_user(&self) -> Result<(), Refusal> {
         match &self.who {
             Who::User(user) if !AuthView::is_root(user) => {
@@ -88,7 +92,8 @@ fn describe_attempt(range: &KeyRange, access: Access) -> String {
 }
 
 impl Shared {
-    /// Refuses an answer if users or roles were changed after the caller's permissions were looked up.
+    /// Fails with `AuthError::Outdated` if users, roles or clients have changed since `caller` was identified. Always succeeds
+    /// if authentication is off and the request involves no client identity.
     pub(crate) fn ensure_current(&self, caller: &Caller) -> Result<(), Refusal> {
         let Some(service) = &self.api.service else { return Ok(()) };
         let mark = service.replica.reader().auth_mark();
@@ -103,7 +108,8 @@ impl Shared {
         self.ensure_still(caller, |caller| self.ensure_may_read(caller, range))
     }
 
-    /// Identifies a caller again and repeats a check, if users, roles or clients were changed.
+    /// If users, roles or clients have changed since `caller` was identified, identifies it again, runs `check` on the result,
+    /// and updates `caller`. Otherwise does nothing.
     pub(crate) fn ensure_still(
         &self,
         caller: &mut Caller,
@@ -121,13 +127,14 @@ impl Shared {
         self.ensure_may(caller, range, Access::Read)
     }
 
-    /// Refuses a request that concerns all keys, such as a compaction. A user needs the role root for it, as with etcd.
+    /// Refuses a caller who may not make a request that concerns all keys, such as a compaction. A user needs the role root, as
+    /// in etcd, and a client needs `access` to all keys.
     pub(super) fn ensure_all_keys(&self, caller: &Caller, access: Access) -> Result<(), Refusal> {
         caller.ensure_root_if_user()?;
         self.ensure_may(caller, &KeyRange::all(), access)
     }
 
-    /// Refuses a client that may write no key at all. It must not grant, renew or revoke leases.
+    /// Refuses a client that has no write permission on any key, because such a client must not grant, renew or revoke leases.
     pub(crate) fn ensure_writer(&self, caller: &Caller) -> Result<(), Refusal> {
         self.ensure_clients(caller, Access::Write, |granted| !granted.is_empty())
     }
@@ -167,8 +174,8 @@ impl Shared {
         if allowed? { Ok(()) } else { Err(denied_user(user, describe_attempt(range, access))) }
     }
 
-    /// Refuses a caller who lacks this access to `range`, which holds keys of a lease. The caller has not named these keys, so
-    /// the error must not reveal them.
+    /// Like `ensure_may`, for keys that are attached to a lease. The error does not quote the key, because the caller did not
+    /// name it and must not learn it.
     pub(crate) fn ensure_may_for_lease(
         &self,
         caller: &Caller,
@@ -183,8 +190,8 @@ impl Shared {
         })
     }
 
-    /// Refuses to return a session's stored reply to a retried write, if the reply has a key that the caller may not read. A
-    /// session has no owner, so the reply may belong to another client's request.
+    /// Refuses to replay a stored `reply` if it contains a key that the caller may not read. A session stores replies to answer
+    /// retried writes. Sessions have no owner, so the reply may belong to another client's request.
     pub(crate) fn ensure_may_replay(&self, caller: &Caller, reply: &Reply) -> Result<(), Refusal> {
         let mut keys: Vec<&KeyValue> = Vec::new();
         match &reply.outcome {
@@ -231,7 +238,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Refuses a caller who may not write all keys of a lease, as far as this node knows them.
+    /// Refuses a caller who lacks write access to any key of `lease`. The lease's keys are read from this node's state, which
+    /// may lag behind the leader.
     pub(crate) async fn ensure_may_use_lease(&self, caller: &Caller, lease: i64) -> Result<(), Refusal> {
         self.ensure_lease(caller, lease, Access::Write).await
     }
@@ -267,7 +275,8 @@ impl Shared {
         Err(AuthError::Outdated.into())
     }
 
-    /// The ranges to which a caller's user or one of its clients has this access.
+    /// Returns the key ranges for which `access` is granted to the caller's user or to any of the caller's client identities.
+    /// Empty if the caller has neither.
     pub(crate) fn granted_ranges(&self, caller: &Caller, access: Access) -> Result<Vec<KeyRange>, Refusal> {
         if !caller.is_user_or_client() {
             return Ok(Vec::new());
@@ -288,7 +297,8 @@ impl Shared {
         if reads { self.ensure_may_read(caller, range) } else { Ok(()) }
     }
 
-    /// Checks that the caller may do a put on its key. Adds the put's lease to `leases`, whose keys are checked later.
+    /// Checks that the caller may write the put's key, and also read it if `prev_kv` is set. Adds the put's lease to `leases`,
+    /// whose keys are checked later.
     fn ensure_may_put(
         &self,
         caller: &Caller,
@@ -318,7 +328,7 @@ impl Shared {
     }
 }
 
-/// Adds the keys that the response of a transaction reveals.
+/// Appends to `keys` every key-value pair in a transaction's response, including previous values and those of nested transactions.
 fn add_keys_of<'a>(txn: &'a TxnResponse, keys: &mut Vec<&'a KeyValue>) {
     for response in txn.responses.iter().filter_map(|op| op.response.as_ref()) {
         match response {

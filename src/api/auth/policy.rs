@@ -12,29 +12,30 @@ use axum::http::Method;
 /// connections.
 pub(crate) const MONITORING_PATHS: [&str; 4] = ["/health", "/metrics", "/iroh-metrics", "/activity"];
 
-/// What [`super::authorize`] enforces for one route.
+/// The access rule of one route: who may call it, and whether the leader must first confirm the permissions.
+/// [`super::authorize`] enforces it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Policy(pub(super) Audience, pub(super) Class);
 
-/// Who may call a route. Handlers check what depends on the request, such as its keys.
+/// Who may call a route. Checks that depend on the request's content, such as access to its keys, are left to the handler.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Audience {
     /// Anyone may call the route, because it is a login, whose body has the credentials.
     Login,
-    /// Every sender that the node admits. On a node without a token, that includes senders who have not logged in.
+    /// Every sender that passes the node's admission check. On a node without a token, that includes senders who have not logged in.
     Admitted,
-    /// Every user and client, and every admitted sender while authentication is off.
+    /// Every authenticated user and client. While authentication is off, also anonymous senders that the node admits.
     Users,
     /// Like [`Self::Users`], for a method that shows a user or a role. The handler decides which users and roles the sender may see.
     Accounts,
-    /// [`Self::Users`], but a user needs the role root, and a client needs this access to all keys.
+    /// Like [`Self::Users`], but a user needs the role root, and a client needs the given `Access` to all keys.
     AllKeys(Access),
     /// [`Self::Users`], but users and clients need the role root.
     Root,
-    /// [`Self::Users`], and also [`Self::Operators`], who need the route for a backup.
+    /// Senders in [`Self::Users`] or in [`Self::Operators`]. Operators are included because they need these routes to take a backup.
     UsersOrOperators,
-    /// The senders of [`Self::Root`], and those senders of [`Self::Operators`] who may read all keys. Reading all keys is what
-    /// it takes to write a backup chain (a continuous backup).
+    /// Senders in [`Self::Root`], and also senders in [`Self::Operators`] who may read all keys. The latter are those who can
+    /// write a backup chain (a continuous backup), which requires reading all keys.
     RootOrChainWriters,
     /// The bearer of the node's token, and users and clients with the role root. While authentication is off, a node without a
     /// token also accepts its machine's operators: root, and the Unix user who runs the node.
@@ -44,9 +45,9 @@ pub(crate) enum Audience {
 }
 
 impl Audience {
-    /// Whether this audience requires more than access to keys does. On a node with a token, an anonymous sender on the Unix
-    /// socket may read and write keys, but needs credentials for these audiences. A client certificate suffices, as in etcd.
-    /// `Administrators` and `Operators` are not listed, because they have a stricter check of their own.
+    /// Whether this audience's routes need more privilege than reading and writing keys. On a node with a token, an anonymous
+    /// sender on the Unix socket may use keys, but needs credentials for these routes. A client certificate suffices, as in
+    /// etcd. Returns false for `Administrators` and `Operators`, which have a stricter check of their own.
     pub(super) fn exceeds_keys(self) -> bool {
         matches!(self, Self::Accounts | Self::AllKeys(Access::Write) | Self::Root | Self::RootOrChainWriters)
     }
@@ -58,16 +59,16 @@ impl Audience {
 pub(super) enum Class {
     /// The member does not ask the leader for permissions.
     Local,
-    /// If the member has a leader, it waits briefly for the leader's permissions. Otherwise it uses its own copy, so no quorum
-    /// is needed. It checks the sender again before it replies.
+    /// If the member has a leader, it waits briefly for the leader's permissions. If it has no leader or the wait times out, it
+    /// uses its own copy, so no quorum is needed. It authorizes the sender again before it replies.
     Diagnosis,
     /// The member waits a while for the leader's permissions, even if it has lost contact with the leader. If they do not
     /// arrive, it uses its own copy, so no quorum is needed.
     Repair,
-    /// The leader must confirm the permissions. They are checked again before the reply is sent, because its data may be newer
-    /// than the first check.
+    /// The request fails unless the leader confirms the permissions. They are checked again before the reply is sent, because
+    /// the reply's data may be newer than the first check.
     Read,
-    /// The leader must confirm the permissions.
+    /// The request fails unless the leader confirms the permissions. Unlike with `Read`, they are not checked again before the reply.
     Change,
 }
 
@@ -76,10 +77,11 @@ impl Policy {
     /// of its own.
     pub(crate) const ADMISSION: Self = Self(Audience::Admitted, Class::Local);
 
-    /// An administrative change through Aspen's own API.
+    /// The policy for administrative changes through Aspen's own API: only administrators and operators, with permissions
+    /// confirmed by the leader.
     pub(crate) const OPERATION: Self = Self(Audience::Operators, Class::Change);
 
-    /// Who may see the names and addresses of other clients: those who may list users.
+    /// The policy for seeing other clients' names and addresses. It allows the same senders who may list users.
     pub(crate) const IDENTITIES: Self = Self(Audience::Root, Class::Local);
 
     /// The policy for reads and writes of keys, which need no extra round trip to the leader for permissions. A write is refused
@@ -93,14 +95,14 @@ impl Policy {
         use Class::{Change, Diagnosis, Read, Repair};
         let is_get = *method == Method::GET || *method == Method::HEAD;
         match route {
-            // Probes and metrics must answer at once.
+            // Probes and metrics must answer at once, so they do not ask the leader for permissions.
             "/health" | "/metrics" | "/iroh-metrics" | "/activity" if is_get => Self::ADMISSION,
             "/health" if *method == Method::OPTIONS => Self::ADMISSION,
             "/leases" | "/leases/{id}" if is_get => Self(Users, Read),
             "/read" | "/write" | "/leases" => Self::KEYS,
             "/leases/{id}" | "/leases/{id}/renew" => Self(Users, Change),
             "/history" | "/du" => Self(Users, Read),
-            // These routes reveal no keys, and every reply shows the revision anyway.
+            // Operators may call these routes too: they reveal no keys, and every reply shows the revision anyway.
             "/revision" | "/revision-times" if is_get => Self(UsersOrOperators, Read),
             "/watch" | "/top" => Self(Users, Diagnosis),
             "/readable-prefixes" if is_get => Self(Users, Diagnosis),
@@ -121,7 +123,7 @@ impl Policy {
         }
     }
 
-    /// The policy of one of etcd's methods, such as `etcdserverpb.KV/Range`, as gRPC and as JSON.
+    /// Returns the policy of an etcd method, such as `etcdserverpb.KV/Range`. The same policy applies over gRPC and the JSON gateway.
     pub(crate) fn of_method(name: &str) -> Self {
         use Audience::{Accounts, Administrators, Admitted, AllKeys, Login, Root, RootOrChainWriters, Users};
         use Class::{Change, Diagnosis, Read, Repair};
@@ -132,7 +134,7 @@ impl Policy {
             | ("Lease", "LeaseGrant")
             | ("Lock", "Lock" | "Unlock")
             | ("Election", "Campaign" | "Proclaim" | "Leader" | "Resign") => Self::KEYS,
-            // etcd's clients expect the refusal of a watch as a message of the stream.
+            // Watch permissions are left to the handler, because etcd's clients expect a refusal as a message on the stream.
             ("Watch", "Watch") => Self(Admitted, Diagnosis),
             ("Lease", "LeaseKeepAlive" | "LeaseRevoke") => Self(Users, Change),
             ("Lease", "LeaseTimeToLive" | "LeaseLeases") | ("Election", "Observe") => Self(Users, Read),

@@ -24,7 +24,7 @@ pub(crate) fn issue(key: &[u8], user: &User, issued_at_ms: u64) -> String {
     parts.map(|part| HEXLOWER.encode(part)).join(".")
 }
 
-/// The user of a token that arrived at `arrived_at_ms`; none if the token had expired by then, or is not valid.
+/// Verifies `token` and returns its user. Returns `None` if the token is invalid, or had expired at `arrived_at_ms`.
 pub(crate) fn user_of(view: &AuthView, token: &[u8], arrived_at_ms: u64) -> Result<Option<User>, StateError> {
     let mut parts = token.split(|byte| *byte == b'.').map(|part| HEXLOWER.decode(part).ok());
     let (Some(Some(issued_at)), Some(Some(name)), Some(Some(mac)), None) =

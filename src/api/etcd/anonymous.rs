@@ -1,8 +1,8 @@
 //! Serves the methods that need no credentials: logins and health checks.
 //!
 //! # Invariants
-//! * These calls do not use the input account, which is the shared memory that the bodies of other requests wait for.
-//! * Each connection has its own slots for these calls, so a flood of them on other connections cannot get a client refused.
+//! - These calls take no memory from the input account, the shared budget that the bodies of other requests wait for.
+//! - Each connection has its own slots for these calls, so a flood of them on other connections cannot get a client refused.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -83,7 +83,8 @@ pub(super) async fn json(
     }
 }
 
-/// Takes a slot for a call, and reads its body.
+/// Takes a concurrency slot for a login or a health check, and reads the request's body. Uses the connection's own slot if one
+/// is free, otherwise a shared one, and fails if there is neither.
 async fn receive(
     etcd: &Etcd,
     kind: Kind,

@@ -1,4 +1,4 @@
-//! Users and roles: how they log in, and how they are changed.
+//! Handlers of etcd's Auth service: logging in, and reading and changing users and roles.
 //!
 //! # Invariants
 //! No plain password is stored or logged. Only its hash enters the Raft log.
@@ -28,7 +28,8 @@ use aspen_access::declared::PASSWORD_MAX_BYTES;
 use aspen_access::looks_like_client_token;
 
 impl Etcd {
-    /// Changes users or roles, as an administrator.
+    /// Writes a change of users or roles on behalf of `caller`, an administrator, and records it in the audit log. Returns the
+    /// revision for the response header.
     async fn change(&self, caller: &Caller, change: Change) -> Result<i64, Refusal> {
         let (action, detail) = crate::auth::audit::describe(&change);
         let written = self.write(caller, Op::Auth(AuthChange::new(change)));
@@ -62,13 +63,14 @@ pub(super) async fn authenticate(
     Ok(AuthenticateResponse { header: etcd.header_now()?, token })
 }
 
-/// Checks a name and a password, and returns the token.
+/// Checks a user's name and password, and returns a token for later requests.
 async fn log_in(
     etcd: &Etcd,
     caller: &Caller,
     AuthenticateRequest { name, password }: AuthenticateRequest,
 ) -> Result<String, Refusal> {
-    // A token is accepted as the password, for programs that can send only a name and a password.
+    // The node's token or a client's token is accepted as the password, and returned unchanged. This serves programs that can
+    // send only a name and a password.
     let access = &etcd.api.access;
     let token = password.as_bytes();
     middleware::refresh_for_unknown_client(etcd, token).await;
@@ -172,7 +174,7 @@ pub(super) async fn grant_permission(
     let is_empty = request.perm.as_ref().is_some_and(|permission| permission.range().is_empty());
     match etcd.change(&caller, Change::GrantPermission(request)).await {
         Ok(revision) => Ok(AuthRoleGrantPermissionResponse { header: etcd.header(revision)? }),
-        // A permission for an empty interval, such as from `b` to `a`, gets etcd's error text, because clients compare it.
+        // The permission's key range is empty, such as from `b` to `a`. Return etcd's exact error text, because clients compare it.
         Err(Refusal::Kv(KvError::BadRequest { .. })) if is_empty => {
             Err(Status::invalid_argument("etcdserver: invalid auth management").into())
         }
@@ -180,7 +182,7 @@ pub(super) async fn grant_permission(
     }
 }
 
-/// Defines methods that only write their request as a change of users or roles.
+/// Defines the handlers that need no logic of their own: each wraps its request in a `Change` and writes it.
 macro_rules! changes {
     ($($method:ident: $request:ident => $change:ident -> $response:ident;)*) => {$(
         pub(super) async fn $method(etcd: Etcd, caller: Caller, request: $request) -> Result<$response, Refusal> {

@@ -41,9 +41,9 @@ pub(super) async fn call(
         .await?
 }
 
-/// Runs a unary method whose request has `elements` list elements. While the cluster is not bootstrapped, the call is retried
-/// for a moment. Scripts send their first request right after they start the server, because etcd answers only once it has a
-/// cluster.
+/// Reserves memory for the request's `elements` list elements, and runs the unary method. If the cluster is not bootstrapped
+/// yet, retries for up to `LEADER_WAIT_MS`. Scripts for etcd send their first request right after starting the server, because
+/// etcd holds requests until it has a cluster.
 async fn call_counted(
     etcd: &Etcd,
     method: &Method,

@@ -1,11 +1,11 @@
-//! Chooses the address at which a client finds a member that advertises no URL.
+//! Chooses the address to give a client for a member that advertises no client URL.
 
 use std::net::{IpAddr, SocketAddr};
 
 use aspen_model::Member;
 
-/// Chooses the address at which a client can reach `member`. `own` is the member that answers the client, and `local` is the
-/// address at which the client has reached it.
+/// Chooses the address at which a client can reach `member`. `own` is this node's own member, and `local` is the IP address on
+/// which this node accepted the client's connection.
 pub(super) fn client_addr(
     member: &Member,
     own: Option<&Member>,
@@ -29,19 +29,20 @@ pub(super) fn client_addr(
     Some(SocketAddr::new(ip, listens.port()))
 }
 
-/// Whether a client that connects to the loopback address of `member` may reach another member instead. That happens if members on
+/// Whether `member` listens on a loopback address at which a client might reach a different member. That happens if members on
 /// different machines use the same port, as they do by default.
 pub(super) fn shares_loopback(member: &Member, members: &[Member]) -> bool {
     let is_loopback = |addr: &SocketAddr| addr.ip().to_canonical().is_loopback();
     let Some(addr) = member.http_addr.filter(is_loopback) else { return false };
     let others = members.iter().filter(|other| other.node_id != member.node_id);
-    // A member that listens beyond loopback usually serves the same port on loopback too.
+    // A member that listens on a non-loopback address usually serves the same port on loopback too.
     others
         .filter_map(|other| other.http_addr)
         .any(|other| other == addr || (other.port() == addr.port() && !is_loopback(&other)))
 }
 
-/// The candidate most likely to be in the client's network.
+/// Returns the candidate address that is most likely to be in the client's network. `own` has this machine's addresses, and
+/// `local` is the address to which the client connected.
 fn nearest(
     candidates: impl Iterator<Item = IpAddr>,
     own: &[IpAddr],

@@ -15,8 +15,8 @@ use super::{Caller, Etcd};
 use crate::refusal::Refusal;
 use crate::server::connection::Channel;
 
-/// Maximum age of a member's cached report, with its client URLs, before `MemberList` fetches the report again. A member needs
-/// longer than this to restart with other URLs.
+/// Maximum age of a member's cached report, which has its client URLs. `MemberList` fetches older reports again. A member takes
+/// longer than this to restart with other URLs, so a younger report is still correct.
 const CLIENT_URLS_MAX_AGE_MS: u64 = 250;
 
 impl Etcd {
@@ -29,14 +29,14 @@ impl Etcd {
             let urls = self.api.service.as_ref().map(|it| self.api.client_urls.of(it, member.node_id));
             urls.filter(|urls| !urls.is_empty())
         };
-        // A member's `http_addr` may be a loopback address, although this client has connected over the network to one of
-        // `extra_http_addrs`. The client cannot reach such an `http_addr`.
+        // Detect members that this client cannot reach: those whose `http_addr` is a loopback address, while the client has
+        // connected over the network (to one of `extra_http_addrs`).
         let local = connection.caller.local_addr();
         let is_loopback = |addr: std::net::SocketAddr| addr.ip().to_canonical().is_loopback();
         let is_out_of_reach = |member: &aspen_model::Member| {
             member.http_addr.is_some_and(is_loopback) && !local.is_none_or(is_loopback)
         };
-        // Programs that discover members must be told an address that works from where they are.
+        // Clients use these URLs to discover members, so each URL must be reachable from the requesting client.
         let client_urls = |member: &aspen_model::Member| match &connection.channel {
             Channel::Tunnel { listen, .. } => vec![url(*listen)],
             _ => advertised(member).unwrap_or_else(|| {
@@ -63,8 +63,9 @@ impl Etcd {
                     || !(is_out_of_reach(member) || shares_loopback(member, &status.members))
             }
         };
-        // If no voter has a URL that leads to itself, list a URL for one voter anyway, because etcd's Go client skips learners
-        // and would have no endpoint left. Prefer the leader: if it is dead, health checks of this node fail too.
+        // If no voter has a URL that leads to that voter, list a URL for one voter anyway. etcd's Go client skips learners, and
+        // would otherwise have no endpoint left. Prefer the leader: that URL cannot make a dead leader look healthy, because
+        // this node's health checks then fail too.
         let voters = || status.members.iter().filter(|member| member.role != Role::Learner);
         let stand_in = voters().max_by_key(|voter| voter.role == Role::Leader).map(|voter| voter.node_id);
         let stand_in = stand_in.filter(|_| !voters().any(has_own_url));

@@ -1,4 +1,4 @@
-//! Elections among clients.
+//! Handlers of etcd's Election service, with which clients elect a leader among themselves.
 
 use std::collections::VecDeque;
 
@@ -47,8 +47,8 @@ pub(super) async fn proclaim(
         success: vec![PutRequest { lease, ..PutRequest::new(entry.key, value) }.into()],
         failure: Vec::new(),
     };
-    // Map `NotFound` to `Unknown`, as etcd does. The error for changed users or roles is left as it is, because it makes this
-    // node retry the call under the new permissions.
+    // Map `NotFound` to `Unknown`, as etcd does. Leave an `Outdated` error (users or roles have changed) as it is, so that this
+    // node retries the call under the new permissions.
     let refused =
         |refusal: Refusal| if refusal.is_outdated() { refusal } else { not_found_as_unknown(refusal) };
     let reply = etcd.write(&caller, proclaim).await.map_err(refused)?;
@@ -84,9 +84,9 @@ struct Observer {
     caller: Caller,
     name: bytes::Bytes,
     range: KeyRange,
-    /// The keys of all candidates. The one that was created first is the leader's.
+    /// The keys of all candidates in the election. The key with the lowest create revision belongs to the leader.
     queue: Vec<KeyValue>,
-    /// The memory that is charged for the candidates in `queue`.
+    /// The memory reservation for the candidates in `queue`.
     charge: Option<Charge>,
     changes: WatchStream,
     last_sent: Option<KeyValue>,
@@ -107,7 +107,7 @@ pub(super) async fn observe(
     let watched = Watched { range: range.clone(), puts: true, deletions: true, with_previous: false };
     changes.add(0, watched, Some(revision.next()));
     let (last_sent, ready, charge) = Default::default();
-    // A copy, because a slice would keep the memory of the request.
+    // Copy the name, because a slice would keep the whole request buffer alive as long as the stream.
     let name = request.name.to_vec().into();
     let queue = found.kvs;
     let mut observer = Observer { etcd, caller, name, range, queue, charge, changes, last_sent, ready };
@@ -175,7 +175,7 @@ impl Observer {
         Status::unavailable(format!("the history of election {name} was compacted: observe it again")).into()
     }
 
-    /// Charges the candidates' memory, and queues a response if the leader or its value has changed.
+    /// Updates the memory reservation for the candidates, and queues a response if the leader or its value has changed.
     fn note(&mut self, revision: Revision) -> Result<(), Refusal> {
         let bytes =
             self.queue.iter().map(|kv| size_of::<KeyValue>() + kv.key.len() + 2 * kv.value.len()).sum();

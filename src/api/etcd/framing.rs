@@ -17,13 +17,14 @@ const MESSAGE_OVERHEAD_BYTES: usize = 512 * 1024;
 /// Bytes before a message: a flag for compression, and the length.
 pub(super) const PREFIX_BYTES: usize = 5;
 
-/// Longest message, after decompression, that the request's own task decompresses. Longer ones go to another thread.
+/// Maximum decompressed length of a message that is decompressed directly in the request's async task. Longer messages are
+/// decompressed on another thread.
 pub(super) const SHORT_MAX_BYTES: usize = 16 * 1024;
 
 /// First size of the buffer for a decompressed message. Most messages are short.
 const DECODE_BUFFER_BYTES: usize = 1024;
 
-/// An encoded message with its prefix.
+/// A gRPC frame: the 5-byte prefix, followed by the encoded message.
 pub(super) struct Framed(Vec<u8>);
 
 impl Framed {
@@ -53,13 +54,14 @@ impl Framed {
     }
 }
 
-/// The prefix of an uncompressed message.
+/// Builds the 5-byte gRPC prefix for an uncompressed message of `length` bytes.
 pub(super) fn plain_prefix(length: usize) -> [u8; PREFIX_BYTES] {
     let [a, b, c, d] = u32::try_from(length).expect("messages are bounded far below 4 GiB").to_be_bytes();
     [0, a, b, c, d]
 }
 
-/// The length of a message with its prefix, once the prefix has arrived.
+/// Returns the total length of a gRPC frame, including its prefix, from its first bytes `begun`. Returns `None` if the prefix is
+/// still incomplete.
 pub(super) fn framed_bytes(begun: &[u8]) -> Option<usize> {
     let [_, length @ ..] = begun.first_chunk::<PREFIX_BYTES>()?;
     Some(PREFIX_BYTES.saturating_add(u32::from_be_bytes(*length) as usize))
@@ -76,7 +78,7 @@ pub(super) fn too_long(framed_bytes: usize, framed_max_bytes: usize) -> Status {
     Status::resource_exhausted(format!("grpc: received message larger than max ({bytes} vs. {max_bytes})"))
 }
 
-/// The message after a prefix, decompressed if need be.
+/// Strips the gRPC prefix from `framed` and returns the message. A compressed message is decompressed, up to `max_bytes`.
 pub(super) async fn unframe(etcd: &Etcd, framed: Bytes, max_bytes: usize) -> Result<Bytes, Refusal> {
     match unframe_cheaply(&framed).await {
         Some(message) => Ok(message),
@@ -84,7 +86,8 @@ pub(super) async fn unframe(etcd: &Etcd, framed: Bytes, max_bytes: usize) -> Res
     }
 }
 
-/// Like [`unframe`], but returns `None` if the message is malformed, or decompresses to more than `SHORT_MAX_BYTES`.
+/// Like [`unframe`], but never uses another thread. Returns `None` if the message is malformed, or decompresses to more than
+/// `SHORT_MAX_BYTES`.
 pub(super) async fn unframe_cheaply(framed: &Bytes) -> Option<Bytes> {
     match framed.split_first_chunk() {
         Some((prefix, message)) if *prefix == plain_prefix(message.len()) => {
@@ -94,14 +97,15 @@ pub(super) async fn unframe_cheaply(framed: &Bytes) -> Option<Bytes> {
     }
 }
 
-/// Reads a body that is not one plain message. It is either compressed or malformed.
+/// Extracts the first gRPC message from `body` with tonic, and decompresses it up to `max_bytes`. Called for any body that is
+/// not exactly one uncompressed message, so `body` may also be malformed.
 async fn decompress(body: Bytes, max_bytes: usize) -> Result<Bytes, Status> {
     let gzip = Some(CompressionEncoding::Gzip);
     let mut messages = tonic::Streaming::new_request(Encoded, Full::new(body), gzip, Some(max_bytes));
     messages.message().await?.ok_or_else(|| Status::internal("the request has no message"))
 }
 
-/// Passes encoded messages through tonic as they are.
+/// A tonic decoder that returns each message's bytes without decoding the protobuf.
 struct Encoded;
 
 impl Decoder for Encoded {
@@ -117,5 +121,5 @@ impl Decoder for Encoded {
     }
 }
 
-/// Messages of one side of a stream.
+/// A stream of the requests, or of the responses, of a streaming call.
 pub(super) type Messages<M> = BoxStream<'static, Result<M, Refusal>>;

@@ -26,8 +26,8 @@ pub fn etcd_json(input: &[u8]) -> bool {
     is_taken
 }
 
-/// Fuzzes the decoder of gRPC transactions. The count that is taken before decoding must cover all decoded operations, and the
-/// decoded transaction must equal the one that prost decodes. Returns whether `input` is valid.
+/// Fuzzes the decoder of gRPC transactions. Asserts that `Shape::count` is at least the number of decoded operations, and that
+/// `Tight` decodes the same transaction as prost. Returns whether `input` is valid.
 pub fn etcd_message(input: &[u8]) -> bool {
     static SHAPE: LazyLock<Shape> = LazyLock::new(|| Shape::of(&TxnRequest::full_name()));
     let mut txn = TxnRequest::default();

@@ -1,4 +1,4 @@
-//! Serves methods as JSON, as etcd's gateway does.
+//! Serves etcd's methods as JSON over HTTP, as etcd's gRPC gateway does.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,8 +33,8 @@ use crate::refusal::{GatewayCode, Refusal, error_form, http_code, refused_as_jso
 /// timeout.
 const FIRST_MESSAGE_WAIT_MS: u64 = limits::REQUEST_TIMEOUT_MS + 1_000;
 
-/// The factor by which a transaction's response is assumed to grow from protobuf to JSON. Empty responses of operations become
-/// about this many times longer, and take that much more work to write.
+/// Estimated factor by which a transaction's response grows from protobuf to JSON. Used to decide whether to encode it on a
+/// blocking thread. An operation's empty response grows about this much, and so does the work to encode it.
 const TXN_JSON_FACTOR: usize = 8;
 
 const JSON: [(header::HeaderName, &str); 1] = [(header::CONTENT_TYPE, "application/json")];
@@ -111,7 +111,8 @@ pub(super) async fn answer(
     }
 }
 
-/// Sends each message as a line of JSON. An error before the first message also sets the HTTP status.
+/// Builds an HTTP response that streams each of `responses` as a line of JSON. If the first item is an error and arrives within
+/// `FIRST_MESSAGE_WAIT_MS`, it also sets the HTTP status.
 async fn as_lines(mut responses: Messages<Outgoing>, method: Arc<Method>, memory: FairQueue) -> Response {
     let first = tokio::time::timeout(Duration::from_millis(FIRST_MESSAGE_WAIT_MS), responses.next()).await;
     let code = GatewayCode::default();

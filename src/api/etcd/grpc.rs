@@ -1,7 +1,7 @@
-//! Serves methods as gRPC.
+//! Serves etcd's methods over gRPC.
 //!
-//! tonic only decompresses messages. They are framed here, which saves two buffers and two copies for each put and get, and
-//! lets a long reply be sent in chunks.
+//! This module frames the messages itself, and uses tonic only to decompress them. That saves two buffers and two copies for
+//! each put and get, and lets a long reply be sent in chunks.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -102,8 +102,8 @@ pub(super) async fn streaming(
     sender: &Credentials,
     request: Request,
 ) -> Response {
-    // The extension `Streamed` lets the node reset a stalled stream to free memory for watches. A snapshot stream is not marked
-    // with it, because it holds no such memory and has its own timeout.
+    // The `Streamed` extension lets the node reset a stalled stream, to free memory that watches need. Do not set it on a
+    // snapshot stream, which holds none of that memory and has its own timeout.
     let streamed = (!method.response.ends_with("SnapshotResponse")).then_some(Extension(Streamed::Messages));
     let requests = messages_in::messages(etcd.clone(), sender.clone(), request.into_body());
     let requests = requests.map(move |message| calls::check_stream_message(&method, message?)).boxed();

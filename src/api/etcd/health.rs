@@ -46,7 +46,8 @@ pub(super) async fn check(
     Ok(response(etcd.api.is_ready(etcd.api.cluster.status().state)))
 }
 
-/// Lists the status of all services. The request has no fields, so it decodes as a check of the whole server.
+/// Lists the health status of all services. A `List` request has no fields, so it is decoded as an empty `HealthCheckRequest`,
+/// which asks about the whole server.
 pub(super) async fn list(
     etcd: Etcd,
     caller: Caller,
@@ -56,7 +57,8 @@ pub(super) async fn list(
     Ok(HealthListResponse { statuses: SERVICES.map(|name| (name.to_owned(), status)).into() })
 }
 
-/// Sends the status, and then each change. A node that stops says so before it ends the stream.
+/// Streams the node's health status: first the current one, and then each change. A stopping node sends `NotServing` before it
+/// ends the stream.
 pub(super) async fn watch(
     etcd: Etcd,
     _: Caller,

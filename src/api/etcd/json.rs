@@ -1,4 +1,5 @@
-//! Messages as JSON: with the names of the protobuf files, 64-bit numbers as strings, and bytes in base64.
+//! Converts etcd's protobuf messages to and from JSON. Fields have the names from the `.proto` files, 64-bit numbers are
+//! strings, and bytes are base64.
 
 mod from_json;
 mod to_json;

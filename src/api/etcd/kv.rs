@@ -1,4 +1,4 @@
-//! Reads and writes of keys.
+//! Handlers of etcd's KV service, which reads and writes keys.
 
 use aspen_model::response_op::Response;
 use aspen_model::{
@@ -128,7 +128,7 @@ pub(super) async fn txn(
     etcd.change_keys(&caller, request).await
 }
 
-/// Sets the header of a response. The responses inside a transaction get a header that has only the revision.
+/// Sets `header` on `response`. Responses nested in a transaction get a header that has only `revision`.
 fn set_headers(response: &mut Response, header: Option<ResponseHeader>, revision: i64) {
     match response {
         Response::ResponseRange(range) => range.header = header,

@@ -22,17 +22,18 @@ use super::{Caller, Credentials, Etcd};
 use crate::admission::open::Priority;
 use crate::refusal::Refusal;
 
-/// Highest lease ID that the cluster chooses. Programs that read JSON numbers as doubles would round larger ones.
+/// Highest lease ID that a node generates if the client names none. Programs that read JSON numbers as doubles would round larger IDs.
 const ID_MAX: i64 = (1 << 53) - 1;
 
 /// Maximum number of lease renewals that one stream has in progress. Concurrent renewals share a round trip to the leader, so
 /// 10,000 renewals take ten round trips.
 const RENEWALS_MAX_COUNT: usize = 1_024;
 
-/// Renewals that a stream may have in progress even if the node has no memory left. The stream's own reservation covers them.
+/// Number of lease renewals that a stream may have in progress even if the node has no memory left. The stream's fixed memory
+/// reservation covers them.
 const OWN_RENEWALS_MAX_COUNT: usize = 4;
 
-/// The memory of a renewal in progress.
+/// The memory that is reserved for each lease renewal in progress.
 const RENEWAL_BYTES: usize = 2 * 1024;
 
 impl Etcd {
@@ -64,7 +65,8 @@ pub(crate) async fn grant(
     caller: Caller,
     request: LeaseGrantRequest,
 ) -> Result<LeaseGrantResponse, Refusal> {
-    // Each member keeps all leases in memory, and cannot refuse a grant once it is committed.
+    // Enforce the limit on the number of leases before writing. Each member keeps all leases in memory, and cannot refuse a
+    // grant once it is committed.
     let leases = etcd.service()?.replica.reader().leases();
     let max_count = etcd.api.memory.leases_count;
     if leases.count() >= max_count && leases.time_of(request.id).is_none() {
@@ -105,8 +107,8 @@ pub(super) async fn keep_alive(
     let open = etcd.open.clone();
     let requests = requests.and_then(move |request| {
         let own = own.clone();
-        // Use the memory for optional buffers if there is some, and otherwise the main account. Stalled replies can hold all of
-        // the optional memory, and leases must not expire because of them.
+        // Reserve the renewal's memory from the budget for optional buffers, or else from the main budget. The fallback is
+        // needed because stalled replies can use up the optional budget, and that must not make leases expire.
         let charge = open.try_spare(RENEWAL_BYTES).or_else(|| open.try_charge(Priority::Bulk, RENEWAL_BYTES));
         async move {
             let permit = if charge.is_none() { own.acquire_owned().await.ok() } else { None };

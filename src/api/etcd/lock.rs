@@ -1,4 +1,4 @@
-//! Locks that end with a lease.
+//! Handlers of etcd's Lock service. Each lock is tied to a lease, and is released when that lease ends.
 
 use aspen_model::messages::etcdserverpb::LeaseGrantRequest;
 use aspen_model::messages::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
@@ -16,8 +16,8 @@ use crate::refusal::Refusal;
 const LOCK_TTL_S: i64 = 60;
 
 impl Etcd {
-    /// Returns `lease`, or grants a new lease for the lock or election `name` if that is 0. The permissions are checked
-    /// first, so that a denied request leaves neither a lease nor a key.
+    /// Returns `lease` if it is not 0, and otherwise grants a new lease for the lock or election `name`. Checks the caller's
+    /// permissions first, so that a denied request leaves neither a lease nor a key behind.
     pub(super) async fn lease_or_new(
         &self,
         caller: &Caller,

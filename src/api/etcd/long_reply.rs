@@ -25,25 +25,26 @@ use super::framing::Framed;
 use super::json;
 use crate::admission::output::held;
 
-/// Longest message that clients of gRPC take.
+/// The longest message that gRPC clients accept.
 const MESSAGE_MAX_BYTES: usize = i32::MAX as usize;
 
-/// Maximum bytes of encoded keys and values that are kept from the pass that measures a reply, if the node has memory to spare.
-/// The rest is read a second time while it is sent. The limit fits a page of small keys. For large values, measuring them costs
-/// less than keeping them.
+/// A long gRPC reply is read twice: first to measure its length, then to send it. Up to this many encoded bytes are cached from
+/// the first pass, if the node has memory to spare, and are not read again. The limit fits a page of small keys. Large values
+/// are cheaper to measure than to cache.
 const KEPT_MAX_BYTES: usize = 8 * 1024 * 1024;
 
-/// If the last chunk of an operation's keys is at most this long, it is merged with the encoded bytes around it. It then needs
-/// no memory reservation of its own, because that of the operation covers it.
+/// If the last chunk of an operation's keys is at most this long, it is merged with the encoded bytes around it. The operation's
+/// memory reservation covers such a short chunk, so it needs none of its own.
 const JOINED_MAX_BYTES: usize = 256;
 
-/// What JSON usually adds to the base64 of a key and its value: the names of the fields, and the numbers.
+/// Estimated bytes of JSON per key, besides the base64 of the key and value: field names, revisions, version and lease. Used
+/// only to size a buffer.
 const JSON_OVERHEAD_BYTES: usize = 128;
 
-/// The bytes of a reply.
+/// A reply's encoded bytes, as a stream of chunks.
 pub(super) type Chunks = BoxStream<'static, Result<Bytes, KvError>>;
 
-/// The field that holds the keys of an operation.
+/// The response field that holds an operation's key-value pairs: `kvs` of a range, `prev_kv` of a put, or `prev_kvs` of a delete.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Field {
     Kvs,
@@ -52,7 +53,8 @@ enum Field {
 }
 
 enum Part {
-    /// Bytes that are encoded already. Adjacent ones are merged, because a `Part` takes more memory than an operation's short response.
+    /// Bytes that are already encoded. Adjacent `Known` parts are merged to save memory, because a `Part` itself is larger than
+    /// a short encoded response.
     Known(Vec<u8>),
     Bytes(Bytes),
     Protobuf(Keys, Field),
@@ -67,7 +69,8 @@ struct Encoded {
     bytes: usize,
 }
 
-/// The keys that are yet to be read, by the index of their operation. `next` is the index of the next operation to encode.
+/// The keys that are still missing from each operation's response, by the operation's index. `next` is the index of the next
+/// operation to encode.
 struct Missing<T> {
     by_operation: BTreeMap<usize, T>,
     next: usize,
@@ -80,7 +83,8 @@ impl<T> Missing<T> {
     }
 }
 
-/// Encodes an answer as one gRPC message.
+/// Encodes a long response as one gRPC message, and returns it as a stream of chunks. Its keys are first read to measure the
+/// message's length.
 pub(super) fn as_grpc(answer: Answer) -> Chunks {
     let effect = answer.effect;
     let measured = async move {
@@ -102,7 +106,8 @@ pub(super) fn as_grpc(answer: Answer) -> Chunks {
     stream::once(measured).try_flatten().map_err(move |error| effect.blame(error)).boxed()
 }
 
-/// The gRPC messages of `RangeStream`: chunks of keys, of which the last one has the header, `more` and `count`.
+/// Encodes a range's result as the gRPC messages of `RangeStream`. Each message has a chunk of the keys, and the last one also
+/// has the header, `more` and `count`.
 pub(super) fn as_grpc_stream(Answer { response, share, mut missing, .. }: Answer) -> Chunks {
     let Response::ResponseRange(last) = response else { panic!("a range was answered with {response:?}") };
     let frame = |range| Framed::of(&RangeStreamResponse { range_response: Some(range) }).into_bytes();
@@ -125,7 +130,7 @@ pub(super) fn as_grpc_stream(Answer { response, share, mut missing, .. }: Answer
     chunks.boxed()
 }
 
-/// Encodes an answer as one JSON object.
+/// Encodes a long response as one JSON object, and returns it as a stream of chunks. Its keys are read as the stream is polled.
 pub(super) fn as_json(Answer { response, share, missing, .. }: Answer) -> Chunks {
     let parts = lay_out(response, |response| {
         let mut parts = VecDeque::new();
@@ -202,7 +207,9 @@ impl Part {
     }
 }
 
-/// Finds the encoded length of an operation's keys, and sets `more` and `count` in its response.
+/// Reads through an operation's keys to find their encoded length, and sets `more` and `count` in `response`. Returns the length
+/// with the parts to send. The first chunks are cached in those parts while `kept_bytes_left` lasts, and the rest is read again
+/// when it is sent.
 async fn measure(
     mut keys: Keys,
     response: &mut Response,
@@ -228,7 +235,8 @@ async fn measure(
     Ok(encoded)
 }
 
-/// Encodes a response. The order of the fields in a message does not matter, so its keys come after the others.
+/// Encodes `response` as protobuf parts, taking each operation's keys from `missing`. The keys come after the other fields,
+/// which is valid because protobuf allows any field order.
 fn protobuf(response: Response, missing: &mut Missing<Encoded>) -> Encoded {
     let known = match response {
         Response::ResponseRange(range) => range.encode_to_vec(),
@@ -251,10 +259,10 @@ fn protobuf(response: Response, missing: &mut Missing<Encoded>) -> Encoded {
     all
 }
 
-/// The number of the field `responses` of a transaction's response.
+/// The protobuf field number of `TxnResponse.responses`.
 const TXN_RESPONSES_FIELD: u32 = 3;
 
-/// The number and the name of the `ResponseOp` field that holds this kind of response inside a transaction's response.
+/// Returns the protobuf field number and the JSON name under which a `ResponseOp` holds this kind of response.
 fn in_response_op(response: &Response) -> (u32, &'static str) {
     match response {
         Response::ResponseRange(_) => (1, "response_range"),
@@ -280,7 +288,7 @@ impl Encoded {
     }
 }
 
-/// Adds the parts of a response's JSON.
+/// Appends the JSON of `response` to `parts`. Each operation's keys are taken from `missing`, and become a part that reads them later.
 fn push_json(response: Response, missing: &mut Missing<Keys>, parts: &mut VecDeque<Part>) {
     let text = |text: &str| Part::Known(text.into());
     if let Response::ResponseTxn(TxnResponse { header, succeeded, responses }) = response {
@@ -308,7 +316,8 @@ fn push_json(response: Response, missing: &mut Missing<Keys>, parts: &mut VecDeq
     push(parts, text("}"));
 }
 
-/// The JSON of a message without its closing brace. Each response has a header, so a comma can follow.
+/// Encodes `message` as JSON without the closing brace, so that more fields can be appended. The object is never empty, because
+/// each response has a header, so the next field can always start with a comma.
 fn open_json<M: Message + Name>(message: &M) -> Part {
     let mut text = json::encode(&M::full_name(), &message.encode_to_vec()).to_string();
     text.pop();

@@ -1,8 +1,9 @@
-//! Sends watch responses in chunks if they are too long to be encoded in one piece for each watcher.
+//! Encodes and sends long watch responses chunk by chunk, so that the node does not keep a whole encoded copy for each watcher.
 //!
 //! # Invariants
 //! - A protobuf message has exactly the length that its gRPC prefix states, or its stream ends with an error.
-//! - A long JSON line is assembled in one buffer only if it has reserved that memory from the `spare` pool for replies.
+//! - A long JSON line is assembled in one buffer only after that memory has been reserved from `spare`, the pool of optional
+//!   reply memory.
 
 use std::time::Duration;
 
@@ -29,21 +30,22 @@ const PREV_KV_FIELD: u32 = 3;
 const KEY_FIELD: u32 = 1;
 const VALUE_FIELD: u32 = 5;
 
-/// A JSON line up to this length is always sent as one HTTP chunk. It waits for the memory to do so without a timeout.
+/// A JSON line up to this length is always sent as one HTTP chunk. The node waits as long as necessary for the memory to buffer
+/// the whole line.
 const ALWAYS_WHOLE_LINE_MAX_BYTES: usize = 512 * 1024;
 
-/// A JSON line up to this length waits for the memory to be sent as one HTTP chunk, even on a node with the least memory. It is
-/// enough for one event with the largest allowed value.
+/// The node tries to send a JSON line up to this length as one HTTP chunk, even if the line exceeds the capacity of the `spare`
+/// memory pool. The length fits one event with the largest allowed value.
 const ONE_EVENT_LINE_MAX_BYTES: usize = 3 * 1024 * 1024;
 
-/// Time for which a JSON line above `ALWAYS_WHOLE_LINE_MAX_BYTES` waits for the memory to be sent as one HTTP chunk. After that
-/// it is sent in several chunks, so that slow clients do not stall others.
+/// How long a JSON line above `ALWAYS_WHOLE_LINE_MAX_BYTES` waits for the memory to buffer it as one HTTP chunk. After that it
+/// is sent in several chunks, so that slow clients that hold the memory do not stall others.
 const WHOLE_LINE_WAIT_MS: u64 = 5_000;
 
 /// Upper limit of the bytes that an event takes in JSON in addition to its keys and values.
 const EVENT_JSON_OVERHEAD_BYTES: usize = 400;
 
-/// The size of the events of a response.
+/// The number and the total protobuf length of the events in a watch response.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Size {
     count: usize,
@@ -58,7 +60,7 @@ impl Size {
     }
 }
 
-/// A response whose events are encoded as the client takes them.
+/// A long watch response whose events are encoded lazily, as the client reads them.
 pub(crate) struct LongResponse {
     /// The response without its events.
     pub(crate) head: WatchResponse,
@@ -72,12 +74,12 @@ impl LongResponse {
         self.head.encoded_len() + self.size.bytes
     }
 
-    /// The protobuf message in chunks.
+    /// Encodes the response as one protobuf message, and returns it as a stream of chunks.
     pub(crate) fn into_protobuf(self) -> Messages<Bytes> {
         let layout =
             Layout { opening: self.head.encode_to_vec(), separator: "", closing: "", event: protobuf };
-        // A compaction at this very revision removes the events' previous values. The message can then become shorter than the
-        // length that was already sent, which must end the stream with an error.
+        // If the history is compacted at this very revision, the events lose their previous values. The message can then become
+        // shorter than the length prefix that was already sent. End the stream with an error in that case.
         let changed =
             || Status::unavailable("the revision was compacted while it was sent: resume the watch").into();
         let events =
@@ -118,7 +120,8 @@ impl LongResponse {
     }
 }
 
-/// Writes an event as a field of its response. Keys and values come after the numbers, which protobuf allows.
+/// Appends `event` to `rope` as a protobuf `events` field of a `WatchResponse`. In each `KeyValue`, the key and value are
+/// written after the numeric fields, which is valid because protobuf allows any field order.
 fn protobuf(event: &Event, rope: &mut Rope) {
     let begin = |field, length: usize, rope: &mut Rope| {
         encode_key(field, WireType::LengthDelimited, &mut rope.tail);

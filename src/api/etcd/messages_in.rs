@@ -1,8 +1,8 @@
 //! Splits the request body of a gRPC stream into its messages.
 //!
-//! A task reads each stream ahead of its handler, and charges the memory of the messages that it queues. A handler is not polled
-//! while its client reads no responses. Without this task, further requests would then pile up in h2's buffers, where no memory
-//! account covers them.
+//! A separate task reads each stream ahead of its handler, queues the messages, and charges them to the node's memory budget.
+//! The task is needed because a handler is not polled while its client reads no responses. Further requests would then pile up
+//! in h2's buffers, which no memory budget covers.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -22,24 +22,24 @@ use crate::admission::open::{Charge, Priority};
 use crate::admission::output::held;
 use crate::refusal::Refusal;
 
-/// The length of the shortest useful message, a lease renewal, with its prefix. The read-ahead queue can hold as many messages
-/// of this length as fit in an HTTP/2 stream window.
+/// The length of the shortest useful message, a lease renewal, including its gRPC prefix. Used to size the read-ahead queue,
+/// which has one slot for each such message that fits in an HTTP/2 stream window.
 const RENEWAL_MIN_BYTES: usize = 8;
 
-/// Memory that is charged for each queued message in addition to its bytes. It includes h2's overhead for one frame, because
-/// once the queue is full, h2 can buffer as many frames as the queue has messages.
+/// Memory that is charged for each queued message in addition to its bytes. It also covers h2's overhead for one buffered frame:
+/// once the queue is full, h2 can buffer one more frame for each queued message.
 const WAITING_OVERHEAD_BYTES: usize = 640;
 
-/// Memory for queued messages that each stream has to itself, as part of its fixed charge. The requests of a watch fit in it, so
-/// load from other calls cannot end a watch stream.
+/// Memory for queued request messages that is private to each stream, and covered by the stream's fixed reservation. A watch's
+/// requests fit in it, so other calls cannot end a watch stream by using up the shared memory.
 const OWN_MAX_BYTES: usize = 3 * 1024;
 
-/// Time in which a message that has begun must arrive. The longest one takes 17 s at 1 Mbit/s.
+/// Time allowed for the rest of a stream message to arrive after its prefix. The longest message takes 17 s at 1 Mbit/s.
 const ARRIVAL_TIMEOUT_MS: u64 = aspen_model::limits::HTTP_REQUEST_TIMEOUT_MS;
 
 struct Reader {
     body: Body,
-    /// What has arrived after the last message.
+    /// Bytes that were read from the body, but not yet returned as a message.
     rest: Bytes,
     /// The part of `OWN_MAX_BYTES` that is in use.
     own_bytes: Arc<AtomicUsize>,
@@ -64,7 +64,8 @@ pub(super) fn messages(etcd: Etcd, sender: Credentials, body: Body) -> Messages<
 }
 
 impl Reader {
-    /// The next message, which holds its charge until it is dropped.
+    /// Reads the next message and decompresses it if needed. Returns `None` at the end of the body. The returned bytes hold
+    /// their memory reservation until they are dropped.
     async fn next(&mut self, etcd: &Etcd, sender: &Credentials) -> Result<Option<Bytes>, Refusal> {
         if !self.fill(PREFIX_BYTES).await? {
             return if self.rest.is_empty() { Ok(None) } else { Err(cut_off()) };
@@ -81,7 +82,8 @@ impl Reader {
         {
             return Err(cut_off());
         }
-        // Copies, because a slice would keep a buffer of the connection, or all of a long message.
+        // Copy the message, because a slice would keep the connection's read buffer alive. After a long message, also copy the
+        // remaining bytes, which would keep that message's buffer alive.
         let framed = Bytes::copy_from_slice(&self.rest.split_to(bytes));
         if bytes > SHORT_MAX_BYTES {
             self.rest = Bytes::copy_from_slice(&self.rest);

@@ -21,7 +21,7 @@ use crate::refusal::Refusal;
 /// Maximum number of attempts at a request. It is retried if users or roles change while it runs.
 const OUTDATED_MAX_COUNT: usize = 3;
 
-/// The requests of the unary methods that change nothing.
+/// The request types of the unary methods that never write.
 const READS: [&str; 15] = [
     "etcdserverpb.RangeRequest",
     "etcdserverpb.LeaseTimeToLiveRequest",
@@ -49,19 +49,19 @@ pub(super) type Streaming = Call<Messages<Bytes>, Messages<Outgoing>>;
 /// The response of a unary method.
 pub(super) enum Answered {
     Whole(Framed, ReplyShare),
-    /// One message, whose keys are read while it is sent.
+    /// A response that is sent as one message, but whose keys are still to be read while it is sent.
     Long(Box<Answer>),
-    /// Several messages, each with a chunk of the keys.
+    /// A response that is sent as several messages, each with a chunk of the keys. Used by `RangeStream`.
     Chunked(Box<Answer>),
 }
 
 pub(super) struct Method {
     pub(crate) kind: Kind,
-    /// The full name of the request's message.
+    /// The full protobuf name of the request type, such as `etcdserverpb.RangeRequest`.
     pub(super) request: String,
     /// Which fields of the request are lists, so that their elements can be counted before it is decoded.
     pub(super) shape: Shape,
-    /// The full name of the response's message.
+    /// The full protobuf name of the response type.
     pub(super) response: String,
     pub(super) handler: Handler,
     pub(super) received_bytes: metrics::Counter,
@@ -96,7 +96,8 @@ impl From<Answer> for Answered {
     }
 }
 
-/// Calls a method, and again if users or roles were changed meanwhile.
+/// Identifies the sender and runs `call`. If the call fails because users or roles changed while it ran, fetches the current
+/// permissions from the leader and retries, for up to `OUTDATED_MAX_COUNT` attempts in total.
 pub(crate) async fn run<Q: Clone, A, R>(
     etcd: &Etcd,
     sender: &Credentials,

@@ -1,6 +1,6 @@
-//! The responses of a stream, and their framing as gRPC.
+//! Frames the responses of a streaming call as gRPC.
 //!
-//! tonic needs each message in one buffer, and a watch response can have gigabytes. So responses are framed here.
+//! tonic is not used for this, because it needs each message in one buffer, and a watch response can be gigabytes long.
 
 use std::convert::Infallible;
 use std::task::{Context, Poll, ready};
@@ -19,18 +19,18 @@ use super::grpc_message;
 use super::long_watch_response::LongResponse;
 use crate::Shared;
 
-/// Responses that are ready together are sent in one batch. A batch has at most the bytes of the HTTP/2 stream window divided by
-/// this number. A stream whose client has stopped reading holds one such batch.
+/// Responses that are ready together are sent in one batch. A batch is closed once it reaches the HTTP/2 stream window size
+/// divided by this number. A stream whose client has stopped reading keeps one such batch in memory.
 const BATCH_DIVISOR: usize = 16;
 
-/// A response of a stream on its way to the client.
+/// One response message of a stream, before it is framed for gRPC or converted to JSON.
 pub(super) enum Outgoing {
-    /// An encoded message.
+    /// A fully encoded protobuf message, without its gRPC prefix.
     Whole(Bytes),
     Long(Box<LongResponse>),
 }
 
-/// A streaming gRPC response, with its status in the trailers.
+/// Builds the HTTP response of a streaming gRPC call. Its body carries `responses`, and ends with trailers that have the gRPC status.
 pub(super) fn grpc_response(shared: &Shared, responses: Messages<Outgoing>) -> Response {
     let batch_max_bytes = shared.api.memory.stream_window_bytes / BATCH_DIVISOR;
     let mut frames = Frames::Open { responses, long: None };

@@ -1,4 +1,4 @@
-//! The table of etcd's methods, by their paths as gRPC and as JSON.
+//! The routing table that maps gRPC paths and JSON gateway paths to etcd's methods.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,16 +24,17 @@ use crate::metrics::grpc::MethodMetrics;
 use crate::middleware::Kind;
 use crate::refusal::Refusal;
 
-/// Longest response without keys whose memory is not charged. Only reads have longer responses, such as the list of all leases.
-/// So if the charge fails, the refused request has changed nothing.
+/// Responses of methods added with `Methods::unary` need no memory reservation up to this length. A longer response is refused
+/// if its reservation fails, after the handler has run. That is safe because only reads, such as listing all leases, have such
+/// long responses.
 const UNCHARGED_MAX_BYTES: usize = 16 * 1024;
 
-/// A message that gRPC and the gateway can carry.
+/// A protobuf message type that can be the request or response of an etcd method, over gRPC and the JSON gateway.
 pub(super) trait EtcdMessage: Message + Name + Default + Send + 'static {}
 
 impl<M: Message + Name + Default + Send + 'static> EtcdMessage for M {}
 
-/// A method under one of its paths.
+/// An entry of the routing table: an etcd method, and the encoding (gRPC or JSON) that this path uses.
 pub(crate) struct Route {
     method: Arc<Method>,
     encoding: Encoding,
@@ -59,7 +60,7 @@ impl Route {
     pub(crate) async fn serve(&self, etcd: Etcd, sender: &Credentials, request: Request) -> Response {
         let method = &self.method;
         let is_anonymous = matches!(method.kind, Kind::LogsIn | Kind::Probes);
-        // All calls but unary gRPC are boxed, so that the future of a put or a get stays small.
+        // Box the futures of all calls except unary gRPC. Otherwise they would enlarge this function's future for every put and get.
         match (self.encoding, &method.handler) {
             (Encoding::Grpc, _) if is_anonymous => {
                 anonymous::grpc(etcd, method, sender, request).boxed().await
@@ -76,7 +77,8 @@ impl Route {
     }
 }
 
-/// All routes, by their paths. Clients cannot add to the table, so its hash need not resist collisions as SipHash does.
+/// The routing table, which maps URL paths to routes. Clients cannot insert entries to cause collisions, so it uses a fast hash
+/// instead of SipHash.
 #[derive(Default)]
 pub(crate) struct Methods(HashMap<String, Route, foldhash::fast::RandomState>);
 
@@ -145,7 +147,7 @@ impl Methods {
         self.add(name, paths, method::<Q, A>(Kind::Usual, Handler::Unary(Box::new(call))))
     }
 
-    /// Adds a method whose two sides are streams.
+    /// Adds a streaming method, whose handler takes a stream of requests and returns a stream of responses.
     pub(super) fn stream<Q: EtcdMessage, A: EtcdMessage, R>(
         self,
         kind: Kind,
@@ -167,7 +169,7 @@ impl Methods {
         self.add(name, paths, method::<Q, A>(kind, Handler::Streaming(Box::new(call))))
     }
 
-    /// Adds a method whose two sides are streams, and which encodes its responses of type `A` by itself.
+    /// Like `stream`, but the handler encodes its responses itself. `A` only names their protobuf type.
     pub(super) fn encoded_stream<Q: EtcdMessage, A: EtcdMessage, R>(
         self,
         name: &str,

@@ -1,4 +1,4 @@
-//! `etcdctl snapshot save`: the state as etcd's database, followed by its SHA-256.
+//! Serves `etcdctl snapshot save`: streams the state as an etcd database file, followed by that file's SHA-256.
 
 use std::sync::atomic::Ordering;
 
@@ -57,8 +57,8 @@ pub(super) async fn snapshot(
     Ok(blobs.boxed())
 }
 
-/// Logs how authentication would differ between this node and an etcd that is restored from the snapshot. The response cannot
-/// carry this warning, because `etcdctl` prints only a server's errors.
+/// Logs how authentication would differ in an etcd that is restored from this node's snapshot. This goes to the log and not into
+/// the response, because `etcdctl` prints a server's errors but no warnings.
 fn log_differences(etcd: &Etcd) -> Result<(), Refusal> {
     let reader = etcd.service()?.replica.reader();
     let access = &etcd.api.access;

@@ -1,7 +1,8 @@
-//! The queues of locks and elections. The client with the oldest key under a name holds the lock, or leads.
+//! The wait queues behind locks and elections. Each client writes a key under the lock's or election's name. The client with the
+//! oldest key holds the lock, or is the leader.
 //!
-//! etcd's client libraries build the same queues by themselves, so the keys have their format: the name, a slash, and the
-//! ID of the lease in hexadecimal digits.
+//! etcd's client libraries implement the same queues themselves, so the keys here have the same format: the name, a slash, and
+//! the lease ID in hexadecimal.
 
 use std::time::Duration;
 
@@ -31,11 +32,12 @@ pub(super) struct QueueEntry {
     pub(super) created: i64,
 }
 
-/// Deletes a waiting client's key when its request ends early. An abandoned key would block everyone behind it.
+/// A guard that deletes a waiting client's queue key when it is dropped, if `is_due` is set. If a request ended early and left
+/// its key behind, that key would block all later waiters.
 struct KeyCleanup {
     etcd: Etcd,
     leave: TxnRequest,
-    /// Whether the key is to be deleted.
+    /// Whether dropping this guard deletes the key.
     is_due: bool,
     /// The memory charge for the waiting client. It is held until the key is deleted, which can be after the call has ended.
     charge: Option<Charge>,
@@ -73,15 +75,16 @@ pub(super) fn is_created_at(key: &Bytes, revision: i64) -> Compare {
     Compare::new(key.clone(), CompareResult::Equal, TargetUnion::CreateRevision(revision))
 }
 
-/// Deletes a key if the comparison holds.
+/// Builds a transaction that deletes the key of `compare` if that comparison holds.
 fn delete_if(compare: Compare) -> TxnRequest {
     let delete = DeleteRangeRequest::from(KeyRange::key(compare.key.clone()));
     TxnRequest { compare: vec![compare], success: vec![delete.into()], failure: Vec::new() }
 }
 
 impl Etcd {
-    /// Waits for a client's turn. A client that is already in the queue keeps its place. Users and roles may change during
-    /// the wait, so permissions are looked up again.
+    /// Adds the client's key to the queue of the lock or election `name`, and waits until that key is the oldest. A client that
+    /// is already queued with the same lease keeps its place. Permissions are checked again each time the queue is read, because
+    /// users and roles may change during the wait.
     pub(super) async fn queue(
         &self,
         caller: &Caller,
@@ -91,8 +94,8 @@ impl Etcd {
     ) -> Result<QueueEntry, Refusal> {
         let credentials = caller.credentials();
         let key = Bytes::from([name, format!("/{lease:x}").as_bytes()].concat());
-        // Write the key in a separate task, which keeps running if the client goes away. The put may still succeed then, and its
-        // key must be deleted again.
+        // Write the key in a separate task, which keeps running if the client disconnects. The put may still succeed in that
+        // case, and the task's `KeyCleanup` then deletes the key again.
         let entering = tokio::spawn(self.clone().enter(credentials.clone(), key, lease, value));
         let entered = entering.await.map_err(|error| Status::internal(error.to_string()))?;
         let (entry, mut cleanup) = entered?;
@@ -139,7 +142,8 @@ impl Etcd {
         let entered = run(&self, &credentials, enter, put).await?;
         let written = entered.header.map_or(0, |header| header.revision);
         let created = entered.prev_kv.as_ref().map_or(written, |kv| kv.create_revision);
-        // If the key is written again, another request has taken it over, and this one must not delete it.
+        // Make the cleanup delete the key only if this put is still its last write. A later write means that another request has
+        // taken the key over.
         let is_ours = Compare::new(key.clone(), CompareResult::Equal, TargetUnion::ModRevision(written));
         // A key that existed before this put may already hold the lock, so it must not be cleaned up yet. `queue` enables the
         // cleanup once it finds another key ahead of it.
@@ -160,7 +164,8 @@ impl Etcd {
         loop {
             let news = stopping.run_until_cancelled(changes.next()).await;
             match news.ok_or_else(Refusal::stopping)?? {
-                // If the deletion was compacted, the caller notices it when it reads the queue again.
+                // After a compaction, the key may or may not have been deleted. Return anyway: the caller finds out when it
+                // reads the queue again.
                 Notification::Changes { .. }
                 | Notification::Large { .. }
                 | Notification::Compacted { .. } => return Ok(()),
@@ -169,7 +174,8 @@ impl Etcd {
         }
     }
 
-    /// Deletes a client's key from its queue, and returns the revision after that.
+    /// Deletes a client's key from its lock or election queue, but only if it is still the key that was created at
+    /// `entry.created`. Returns the resulting revision.
     pub(super) async fn leave(&self, caller: &Caller, entry: &QueueEntry) -> Result<i64, Refusal> {
         let leave = delete_if(is_created_at(&entry.key, entry.created));
         Ok(self.write(caller, leave).await?.revision)

@@ -32,24 +32,26 @@ use crate::conditions::{LEADERLESS_MAX_COUNT, Subscription};
 use crate::refusal::Refusal;
 use crate::traffic::OpenWatch;
 
-/// Pause between two checks for idle watches, on a stream that wants progress notifications.
+/// Interval at which a stream checks which of its watches are idle and due for a progress notification. The check runs only if
+/// some watch has asked for those notifications.
 const CHECK_INTERVAL_MS: u64 = 1_000;
 
-/// Checks without a response after which a watch gets a progress notification, if it has asked for those.
+/// A watch that has asked for progress notifications gets one after this many idle checks (one per second) without any response.
 const IDLE_MAX_COUNT: u32 = 5;
 
-/// The memory of a watch without its keys: its entries in the stream, in the node's index and in an inbox.
+/// The memory that is reserved for each watch, in addition to its key range. It covers the watch's entries in its stream, in the
+/// node's watch index and in an event queue.
 const WATCH_BYTES: usize = 896;
 
-/// Longest message of gRPC.
+/// The longest response that gRPC can carry. A watch whose unfragmented response would be longer is cancelled.
 const RESPONSE_MAX_BYTES: usize = i32::MAX as usize;
 
 /// Time that a new watch waits to learn the leader's revision, which takes one round trip. The leader is asked only if the watch
 /// starts later than the next revision that this node will apply.
 const CATCH_UP_WAIT_MS: u64 = 1_000;
 
-/// After a stream has failed to get the leader's revision, it does not ask again for this long. Clients resume their watches one
-/// by one, and each watch would otherwise wait for `CATCH_UP_WAIT_MS`.
+/// After a stream has failed to get the leader's revision for a new watch, it does not ask again for this long. Clients resume
+/// their watches one by one, so each watch would otherwise wait for `CATCH_UP_WAIT_MS` in turn.
 const CATCH_UP_RETRY_MS: u64 = 30_000;
 
 /// The state of one watch stream.
@@ -60,12 +62,12 @@ struct Session {
     has_half_closed: bool,
     changes: WatchStream,
     watches: BTreeMap<i64, Options>,
-    /// For each watch that wants progress notifications, the checks since its last response.
+    /// For each watch that wants progress notifications, by watch ID: the number of idle checks since its last response.
     idle_counts: BTreeMap<i64, u32>,
     next_id: i64,
     ready: VecDeque<Outgoing>,
-    /// A revision that is being sent in fragments: its response without events, and its remaining events. The next fragments are
-    /// built once `ready` is empty.
+    /// A large revision that is being sent in fragments: the response to copy for each fragment, without events, and the events
+    /// still to send. The next fragments are built once `ready` is empty.
     fragmented: Option<(WatchResponse, Chunks)>,
     catch_up_failed_at: Option<Instant>,
     checks: Interval,
@@ -159,7 +161,7 @@ impl Session {
     }
 
     async fn create(&mut self, create: WatchCreateRequest) -> Result<(), Refusal> {
-        // Copies, because a slice would keep all of the request.
+        // Copy the keys, because a slice would keep the whole request buffer alive as long as the watch.
         let key = Bytes::copy_from_slice(if create.key.is_empty() { b"\0" } else { &create.key });
         let range = KeyRange { key, range_end: Bytes::copy_from_slice(&create.range_end) };
         self.check_permissions()?;
@@ -174,8 +176,8 @@ impl Session {
         let charge = self.etcd.open.charge(&self.caller.credentials().connection, Priority::Stream, bytes)?;
         let watch_id = if create.watch_id == 0 { self.unused_id() } else { create.watch_id };
         let from = (create.start_revision > 0).then(|| Revision::from(create.start_revision));
-        // This node may have returned a revision to a client, in a reply from the leader, that it has not applied yet. A watch
-        // without a start revision must begin after that revision.
+        // This node may have passed on a leader's reply whose revision it has not applied yet. A client has then seen that
+        // revision, so a watch without a start revision must begin after it.
         let from = from.or(self.etcd.service()?.leader_reads.returned_but_unapplied().map(Revision::next));
         let reached = self.revision_reached_by_client(from).await?;
         let filters = |kind: FilterType| create.filters.contains(&kind.into());
@@ -190,7 +192,8 @@ impl Session {
             .insert(watch_id, Options { range, has_fragments: create.fragment, _charge: charge, _open });
         self.idle_counts.extend(create.progress_notify.then_some((watch_id, 0)));
         let newest = self.changes.add(watch_id, watched, from);
-        // A client that reconnects before it has seen an event resumes from this revision.
+        // A client that reconnects before its first event resumes from this header's revision. So the header must not be older
+        // than the revision that the client has already reached.
         let header = self.etcd.header(newest.max(reached))?;
         self.send(WatchResponse { header, watch_id, created: true, ..Default::default() });
         let oldest = self.etcd.service()?.replica.reader().compacted_revision();
@@ -201,7 +204,7 @@ impl Session {
     fn refusal(&self, create: &WatchCreateRequest, range: &KeyRange) -> Option<String> {
         let reason = if let Err(denied) = self.etcd.ensure_may_read(&self.caller, range) {
             self.caller.trace().count_denial(&denied);
-            // etcd's Go client parses the error out of this text.
+            // Use the format of Go's gRPC errors, because etcd's Go client parses the error back out of the cancel reason.
             let denied = Status::from(denied);
             format!("rpc error: code = {:?} desc = {}", denied.code(), denied.message())
         } else if create.start_revision < 0 {
@@ -228,9 +231,9 @@ impl Session {
         }
     }
 
-    /// Returns an upper limit of the revisions that a client has already seen, if it starts a watch at `from`. If this node lags
-    /// behind `from`, it asks the leader for the current revision. If that fails, it assumes that the revision before `from`
-    /// exists.
+    /// Returns the newest revision that a client can have seen, given that it starts a watch at `from`. That is normally `from -
+    /// 1`, or 0 without `from`. If this node has not reached that revision, it asks the leader and caps the result at the
+    /// leader's revision. If the leader does not answer, the result is `from - 1`.
     async fn revision_reached_by_client(&mut self, from: Option<Revision>) -> Result<Revision, Refusal> {
         let service = self.etcd.service()?;
         let before = Revision(from.map_or(0, |from| from.0 - 1));
@@ -252,7 +255,7 @@ impl Session {
         Ok(before)
     }
 
-    /// Ends a watch with this response, unless it has ended already.
+    /// Removes the watch `response.watch_id`, and queues `response` with `canceled` set. Does nothing if that watch has already ended.
     fn end(&mut self, response: WatchResponse) -> Result<(), Refusal> {
         if self.watches.remove(&response.watch_id).is_some() {
             self.idle_counts.remove(&response.watch_id);
@@ -288,7 +291,8 @@ impl Session {
         Ok(())
     }
 
-    /// Builds a watch's response without events, and resets the count of checks for which the watch has been idle.
+    /// Builds a response for `watch_id` at `revision`, without events. Also resets the watch's idle count, which postpones its
+    /// next progress notification.
     fn head(&mut self, watch_id: i64, revision: Revision) -> Result<WatchResponse, Refusal> {
         self.idle_counts.entry(watch_id).and_modify(|count| *count = 0);
         Ok(WatchResponse { header: self.etcd.header(revision)?, watch_id, ..Default::default() })
@@ -333,7 +337,8 @@ impl Session {
         }
     }
 
-    /// Sends the next chunk of a large revision. The last fragment is empty if the rest had no event for this watch.
+    /// Reads the next chunk of a large revision's events, and queues it as fragments. The final fragment has no events if the
+    /// rest of the revision had none for this watch.
     async fn send_fragments(&mut self, head: WatchResponse, mut chunks: Chunks) -> Result<(), Refusal> {
         if chunks.is_done() {
             return Ok(());
@@ -344,7 +349,8 @@ impl Session {
         };
         let head = WatchResponse { fragment: !chunks.is_done(), ..head };
         self.ready.extend(response::fragments(&head, events).into_iter().map(Outgoing::from));
-        // `chunks` holds the memory of its last chunk, so it is kept until that chunk is sent.
+        // `chunks` holds the memory reservation for the chunk just read. So keep it until that chunk's fragments are sent, even
+        // if no more chunks follow.
         self.fragmented = Some((head, chunks));
         Ok(())
     }

@@ -11,7 +11,7 @@ use super::extract::QueryParams;
 use crate::Shared;
 use crate::error::ApiError;
 
-/// Records that are returned if the request names no limit.
+/// Number of audit records that are returned if the request has no `limit`.
 const RECORDS_DEFAULT_COUNT: usize = 100;
 
 /// Time that a request waits for this node to catch up with the leader. After that the node answers from its own state, because

@@ -1,4 +1,4 @@
-//! Sends backups, records their progress, and restores them.
+//! HTTP handlers that stream backups, record their completion and progress, and restore them.
 
 use std::io;
 use std::num::NonZeroU64;
@@ -37,20 +37,23 @@ use crate::auth::authenticate::Credentials;
 use crate::error::ApiError;
 use crate::middleware::stream_end::until;
 
-/// Time for which a status request searches the audit log for the last backup. If a slow disk makes the search take longer, the
-/// status shows the result of the previous search.
+/// Maximum time that a status request spends searching the audit log for the last backup. If a slow disk makes the search take
+/// longer, the status shows the result of the previous search.
 const SEARCH_TIMEOUT_MS: u64 = 250;
 
 #[derive(serde::Deserialize)]
 pub(crate) struct Query {
-    /// The backup format that the client asks for. The default is 1, because `aspen backup` of release 0.1.1 sends none and reads only 1.
+    /// The backup format version that the client asks for. The default is 1, because `aspen backup` of release 0.1.1 omits this
+    /// parameter and can read only format 1.
     format: Option<u32>,
-    /// A newer format that the client reads too. Nodes of 0.1.3 ignore it.
+    /// The newest backup format version that the client can read. The node may choose it instead of `format`. Nodes on release
+    /// 0.1.3 ignore this parameter.
     max_format: Option<u32>,
 }
 
-/// Chooses the format of a backup. It is `format`, or a newer one up to `max_format` if the client also reads that. A newer
-/// format is chosen only once no member can be downgraded to a release that cannot read it.
+/// Chooses a backup's format version: the newest one up to `max_format`, but at least `format`. Unless `format` itself asks for
+/// it, a format above `PLAIN_VERSION` is chosen only from cluster version 5 on. Before that, a member could be downgraded to a
+/// release that cannot read it.
 fn choose_format(shared: &Shared, format: u32, max_format: Option<u32>) -> Result<u32, ApiError> {
     if !(1..=VERSION).contains(&format) {
         return Err(ApiError::OutOfBounds { name: "format", given: format.into(), max: VERSION.into() });
@@ -82,7 +85,8 @@ pub(crate) struct At {
     max_format: Option<u32>,
 }
 
-/// Sends a backup of an earlier revision. It has its own route, because older nodes ignore unknown parameters of `/backup`.
+/// Streams a backup of the state at an earlier revision. This is a separate route and not a parameter of `/backup`, because
+/// older nodes would ignore the parameter and send the current state.
 pub(crate) async fn backup_at(
     State(shared): State<Arc<Shared>>,
     Extension(sender): Extension<Credentials>,
@@ -128,7 +132,8 @@ fn error_trailer(error: io::Error) -> io::Result<Frame<Bytes>> {
     Ok(Frame::trailers(trailers))
 }
 
-/// Records that a backup has reached its destination, which only its receiver can know.
+/// Handles a client's report that it has stored a backup, and records that in the audit log. Only the client can know whether
+/// the backup reached its destination.
 pub(crate) async fn stored(
     State(shared): State<Arc<Shared>>,
     audit: Audit,
@@ -140,12 +145,13 @@ pub(crate) async fn stored(
 
 #[derive(serde::Deserialize)]
 pub(crate) struct CatalogQuery {
-    /// The checksum of the catalog (the state other than keys) that the client has already.
+    /// The checksum of the catalog (leases, users, roles and clients) that the client already has. If the catalog is unchanged,
+    /// it is not sent again.
     known: Option<u32>,
 }
 
-/// Sends the catalog, which is the state other than keys. A continuous backup needs this route, because its watch reports only
-/// changes of keys.
+/// Sends the backup catalog: the leases, users, roles and clients. A continuous backup needs this route, because its watch
+/// reports only changes of keys.
 pub(crate) async fn catalog(
     State(shared): State<Arc<Shared>>,
     audit: Audit,
@@ -159,15 +165,16 @@ pub(crate) async fn catalog(
     Ok(Json(form))
 }
 
-/// Records a continuous backup's progress, which is the newest time that can be restored from it. The process that writes the
-/// backup reports this, and this node passes it on to the other members.
+/// Handles a progress report from the process that writes a continuous backup. Records the newest time that can be restored from
+/// that backup, and passes it on to the other members.
 pub(crate) async fn progress(
     State(shared): State<Arc<Shared>>,
     body: JsonBody<ChainProgressForm>,
 ) -> Json<ChainProgressForm> {
     if let Some(service) = &shared.api.service {
         let now_ms = service.past.now_ms().await.unwrap_or_else(|_| shared.api.access.now_ms());
-        // The largest value means that no time can be restored.
+        // A `behind_ms` of `u32::MAX` means that nothing can be restored from the backup. Using `now_ms` instead makes the
+        // restorable time 0.
         let behind_ms = if body.value.behind_ms == u32::MAX { now_ms } else { body.value.behind_ms.into() };
         service.replica.chain.note(now_ms, behind_ms);
         shared.api.agents.share_chain_progress().await;
@@ -175,7 +182,8 @@ pub(crate) async fn progress(
     Json(body.value)
 }
 
-/// Reports how recent the cluster's backups are. This needs no leader, and takes less than a second.
+/// Reports how recent the cluster's backups are. Returns `None` if the node has no cluster yet, or runs the hiqlite backend.
+/// This needs no leader, and takes less than a second.
 pub(super) async fn status(shared: &Shared) -> Option<BackupStatus> {
     let service = shared.api.service.as_ref().filter(|_| shared.api.cluster.status().cluster_id.is_some())?;
     let search =
@@ -186,7 +194,8 @@ pub(super) async fn status(shared: &Shared) -> Option<BackupStatus> {
     Some(BackupStatus::new(shared.api.access.now_ms(), last_backup_ms, restorable_ms))
 }
 
-/// Does one step of a restore.
+/// Runs one step of a restore, such as beginning it, writing a chunk of the backup, or committing. The client sends each step as
+/// a separate request.
 pub(crate) async fn restore(
     State(shared): State<Arc<Shared>>,
     audit: Audit,
@@ -195,15 +204,16 @@ pub(crate) async fn restore(
     shared.large_calls.run(run_step(shared.clone(), audit, body)).await?
 }
 
-/// Counts the list elements of the protobuf message that a step carries in base64.
+/// Counts the list elements in the base64-encoded protobuf of a catalog or mirror step, so that memory can be reserved to decode
+/// them. Fails if there are too many.
 fn count_elements(form: &RestoreForm) -> Result<usize, KvError> {
     let catalog = form.catalog.iter().map(|catalog| (BackupCatalog::full_name(), &catalog.part));
     let mirror = form.mirror.iter().map(|mirror| (RestoreMirror::full_name(), &mirror.changes));
     let counts = catalog
         .chain(mirror)
         .map(|(name, text)| Shape::of(&name).count(&BASE64.decode(text.as_bytes()).unwrap_or_default()));
-    // A mirror step copies the changes of one revision. That revision may be a range delete, so allow as many elements as the
-    // largest delete can remove keys.
+    // A mirror step copies the changes of one revision, which may be a range delete. So the limit is the number of keys that the
+    // largest delete can remove.
     let (ops, max_ops) = (counts.sum(), limits::DELETE_CEILING_KEYS);
     if ops > max_ops { Err(KvError::TooManyOps { ops, max_ops }) } else { Ok(ops) }
 }

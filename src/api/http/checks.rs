@@ -14,13 +14,15 @@ use axum::response::{IntoResponse, Response};
 use crate::Shared;
 use crate::error::ApiError;
 
-/// Maximum number of health checks that wait for a read at a time. Further checks return the result of the last read.
+/// Maximum number of health checks that may wait for a read of the store at the same time. A check beyond this limit does not
+/// read, and passes or fails as the last read did.
 pub(crate) const READS_MAX_COUNT: usize = 64;
 
 /// One of the named health checks that etcd serves under `/livez` and `/readyz`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Check {
-    /// The liveness check, which is a local read. It passes without reading in states that a restart would not fix, such as no leader.
+    /// The liveness check, which reads a key from this node's own store. It passes without reading if the node is in a state
+    /// that a restart would not fix, such as having no leader.
     LiveRead,
     DataCorruption,
     SerializableRead,
@@ -69,7 +71,7 @@ impl Check {
         };
         let request = RangeRequest { serializable, keys_only: true, ..RangeRequest::get("health") };
         let read = shared.api.kv.read(request).await;
-        // A node that catches up after its start is alive, and another restart would not help it.
+        // The node is still catching up after its start. Only the liveness check passes, because another restart would not help.
         if matches!(read, Err(KvError::Recovering)) {
             return if matches!(self, Self::LiveRead) { Ok(()) } else { Err(Recovering.as_str()) };
         }
@@ -78,7 +80,8 @@ impl Check {
     }
 }
 
-/// Runs `checks`, except the excluded ones, if the query has the parameter `verbose` or `exclude`. Otherwise returns `None`.
+/// Runs `checks` and returns their results, if the URL has the query parameter `verbose` or `exclude`. Skips the checks that
+/// `exclude` names. Returns `None` if the URL has neither parameter.
 pub(crate) async fn all_if_asked(shared: &Shared, checks: &[Check], uri: &Uri) -> Option<Response> {
     let excluded: Vec<&str> = values(uri, "exclude").collect();
     if excluded.is_empty() && values(uri, "verbose").next().is_none() {
@@ -94,7 +97,7 @@ pub(crate) async fn all_if_asked(shared: &Shared, checks: &[Check], uri: &Uri) -
     Some(answer(shared, &status, &wanted, uri).await)
 }
 
-/// Runs the check that the path names.
+/// Runs the check called `name` and returns its result. Responds with an "unknown path" error if `checks` has no such check.
 pub(crate) async fn one(shared: &Shared, checks: &[Check], name: &str, uri: &Uri) -> Response {
     match checks.iter().find(|check| check.name() == name) {
         Some(check) => answer(shared, &shared.api.cluster.status(), &[*check], uri).await,
@@ -121,7 +124,7 @@ async fn answer(shared: &Shared, status: &ClusterStatus, checks: &[Check], uri: 
     }
 }
 
-/// The values of a parameter in the query. One without `=` has an empty value.
+/// Returns all values of the query parameter `name`. A parameter without `=` has an empty value.
 fn values<'u>(uri: &'u Uri, name: &'static str) -> impl Iterator<Item = &'u str> {
     let pairs =
         uri.query().unwrap_or_default().split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));

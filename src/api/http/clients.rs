@@ -1,4 +1,5 @@
-//! Adds, lists and revokes clients.
+//! The HTTP handlers that add, list and revoke clients. A client is a named identity with permissions, which authenticates with
+//! a public key or a token.
 
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use crate::auth::audit::{Audit, describe};
 use crate::error::ApiError;
 use aspen_access::generate_client_token;
 
-/// Life of a ticket by default: long enough to carry it to another machine.
+/// Default time for which a new client's ticket is valid. It is long enough to carry the ticket to another machine.
 const TICKET_TTL_DEFAULT_S: u64 = 60 * 60;
 
 pub(crate) async fn add(
@@ -80,7 +81,8 @@ pub(crate) async fn revoke(
         .find(|client| client.name == name)
         .map(|client| client.public_key.clone());
     let revoked = change(&shared, audit, Change::RevokeClient(ClientRevocation { name: name.clone() })).await;
-    // Report an error if this node's settings also declare the client. It then stays admitted, even though the cluster has revoked it.
+    // Report an error if this node's settings also declare the client. This node keeps admitting such a client, even after the
+    // cluster has revoked it.
     ensure_not_configured(&shared, |known| known.name == name || Some(&known.public_key) == key.as_ref())?;
     revoked.map(|()| Json(json!({ "revoked": name })))
 }

@@ -1,4 +1,4 @@
-//! Extracts the parameters of a URL, and refuses invalid ones with the same JSON as other errors.
+//! Extractors for a URL's path and query parameters. They refuse an invalid parameter in the API's usual JSON error format.
 
 use std::sync::Arc;
 

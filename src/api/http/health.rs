@@ -1,5 +1,5 @@
-//! Probes and metrics. They answer at once from memory, whatever state the node is in. Only the named checks of
-//! [`super::checks`] read the store.
+//! The HTTP handlers for health probes and metrics. They answer at once from memory, whatever state the node is in. Only the
+//! named checks of [`super::checks`] read the store.
 
 use std::sync::Arc;
 
@@ -19,12 +19,12 @@ use crate::etcd::ETCD_VERSION;
 /// The text format of Prometheus.
 pub(crate) const METRICS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// The format that iroh writes.
+/// The content type of the OpenMetrics format, in which iroh writes its metrics.
 pub(crate) const OPEN_METRICS_CONTENT_TYPE: &str =
     "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// Summarizes the node and the cluster, with status 503 if the node cannot serve. etcd's liveness probes send
-/// `serializable=true`, which needs no quorum.
+/// Serves `/health`: a summary of the node and the cluster, with status 503 if the node cannot serve. With `serializable=true`,
+/// which etcd's liveness probes send, a node also passes while it has no leader or is recovering.
 pub(crate) async fn health(State(shared): State<Arc<Shared>>, uri: Uri) -> impl IntoResponse {
     let form = HealthForm::from(&shared.api.cluster.status());
     let is_local = uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "serializable=true"));
@@ -33,7 +33,8 @@ pub(crate) async fn health(State(shared): State<Arc<Shared>>, uri: Uri) -> impl 
     (serving(passes), Json(HealthForm { health: passes.to_string(), ..form }))
 }
 
-/// Succeeds as long as the process runs, unless the query asks for the named checks.
+/// Serves `/livez`, which succeeds as long as the process runs. With the query parameter `verbose` or `exclude`, it runs etcd's
+/// named liveness checks instead.
 pub(crate) async fn livez(State(shared): State<Arc<Shared>>, uri: Uri) -> Response {
     let checked = checks::all_if_asked(&shared, checks::LIVE, &uri).await;
     checked.unwrap_or_else(|| Json(json!({ "alive": true })).into_response())
@@ -65,7 +66,7 @@ pub(crate) async fn readyz(State(shared): State<Arc<Shared>>, uri: Uri) -> Respo
     (serving(ready), Json(json!({ "ready": ready, "state": state }))).into_response()
 }
 
-/// Reports the etcd version whose API the node serves. Clients choose features by it.
+/// Reports the etcd version whose API the node serves. Clients use that version to decide which features they can use.
 pub(crate) async fn version() -> impl IntoResponse {
     Json(json!({ "etcdserver": ETCD_VERSION, "etcdcluster": ETCD_VERSION }))
 }
@@ -74,7 +75,7 @@ fn serving(serves: bool) -> StatusCode {
     if serves { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
 }
 
-/// The node's load in the last minutes.
+/// Returns samples of this node's client load over the last ten minutes.
 pub(crate) async fn activity(State(shared): State<Arc<Shared>>) -> impl IntoResponse {
     Json(shared.api.load.activity())
 }

@@ -1,4 +1,4 @@
-//! Past changes, and the times of revisions.
+//! The HTTP handlers that list past changes of keys, and convert between times and revisions.
 
 use std::sync::Arc;
 
@@ -50,7 +50,7 @@ pub(crate) struct Between {
     to: Option<u64>,
 }
 
-/// Lists the times of revisions.
+/// Lists when the revisions between the query parameters `from` and `to` were written.
 pub(crate) async fn times(
     State(shared): State<Arc<Shared>>,
     QueryParams(between): QueryParams<Between>,
@@ -60,7 +60,7 @@ pub(crate) async fn times(
     Ok(page(&times, share))
 }
 
-/// Lists one page of changes. It needs the same permissions as a read of their keys.
+/// Lists one page of the past changes in a key range. The sender must have permission to read that range.
 pub(crate) async fn changes(
     State(shared): State<Arc<Shared>>,
     Extension(sender): Extension<Credentials>,

@@ -1,4 +1,4 @@
-//! Reads and writes.
+//! The HTTP handlers for `/read` and `/write`, which read and write keys with JSON bodies.
 
 use std::sync::Arc;
 
@@ -43,8 +43,8 @@ async fn run_write(
     let encoding = form.encoding;
     let write = |etcd: Etcd, caller: Caller, mut request: Request| async move {
         etcd.ensure_allowed(&caller, &request).await?;
-        // Drop the request's session if the client may not write. Sessions only make retried writes take effect once, and
-        // read-only clients must not evict the sessions of writers.
+        // Remove the session from the request if the client may not write. A session only makes retried writes take effect once,
+        // and read-only clients must not evict the sessions of writers.
         request.session.take_if(|_| etcd.ensure_writer(&caller).is_err());
         let is_read =
             request.session.is_none() && matches!(&request.op, Some(Op::Txn(txn)) if txn.only_reads());
@@ -57,8 +57,8 @@ async fn run_write(
             Err(KvError::Compacted { .. }) if is_compaction => Box::pin(already_compacted(&etcd)).await?,
             written => written?,
         };
-        // If permissions change meanwhile, a write is refused when it is applied from the log. A read-only transaction may
-        // bypass the log, so check for such a change here.
+        // Permissions may have changed since they were checked. For a write, that is detected when its log entry is applied. A
+        // read-only transaction may bypass the log, so check it here.
         if is_read {
             etcd.ensure_current(&caller)?;
         }
@@ -93,7 +93,8 @@ pub(crate) async fn read(
 ) -> Result<Response, ApiError> {
     let mut form = body.value;
     let encoding = form.encoding;
-    // In a `RangeRequest`, revision 0 means the newest, so a read at revision 0 is handled separately.
+    // A `RangeRequest` uses revision 0 to mean the newest revision. So take an explicit revision 0 out of the form, and let
+    // `read_at_zero` serve it.
     let is_at_zero = form.revision.take_if(|revision| *revision == 0).is_some();
     let request = form.into_request()?;
     let mut caller = shared.caller(&sender)?;
@@ -113,12 +114,12 @@ pub(crate) async fn read(
     output::write_out(reply_bytes, answer).await?
 }
 
-/// Reads at revision 0, the state before the first write, so the result has no keys. The reply's current revision and staleness
-/// come from a read of the newest state.
+/// Reads at revision 0, the state before the first write, so the result has no keys. Fails if that revision is compacted. The
+/// current revision and the staleness in the reply come from a read of the newest state.
 async fn read_at_zero(shared: &Shared, request: RangeRequest) -> Result<ReadReply, KvError> {
     let service = shared.api.service.as_ref();
-    // The backend hiqlite keeps no history, so a read at revision 0 must fail once it has moved on. Ask it for revision 1, which
-    // it refuses as soon as it has a newer one.
+    // The hiqlite backend, which has no `service`, keeps no history. So its read at revision 0 must fail once later revisions
+    // exist. Ask it for revision 1, which it refuses as soon as it has a newer one.
     let revision = if service.is_some() { 0 } else { 1 };
     let newest = shared.api.kv.read(RangeRequest { revision, limit: 1, keys_only: true, ..request }).await?;
     let requested = Revision(0);

@@ -1,4 +1,4 @@
-//! Leases, for programs that speak JSON and for `curl`.
+//! The HTTP handlers that grant, list, show, renew and revoke leases, for JSON clients such as `curl`.
 
 use std::sync::Arc;
 

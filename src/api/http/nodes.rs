@@ -1,4 +1,5 @@
-//! The routes under `/nodes/{id}`. Any member serves them, by asking the agent of the node that the path names.
+//! The routes under `/nodes/{id}`. Any member can serve them: it passes the request to node `id`'s agent, the component that
+//! reports on that node and runs operations there.
 
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ use crate::auth::authenticate::Credentials;
 use crate::auth::policy::Policy;
 use crate::error::ApiError;
 
-/// The ID of the node that the path names, extracted only if the sender may run operations on that node.
+/// Extracts the node ID from the request's path. Refuses the request if the sender may not run operations on that node.
 ///
 /// A member without a leader may have missed a revocation of permissions. So it lets users and clients run operations only on
 /// that member itself, and not on other nodes.
@@ -51,7 +52,7 @@ pub(crate) async fn report(
     Ok(Json(report))
 }
 
-/// A node's load in the last minutes.
+/// Returns samples of node `id`'s client load over the last ten minutes.
 pub(crate) async fn activity(
     State(shared): State<Arc<Shared>>,
     PathParam(id): PathParam,
@@ -60,7 +61,7 @@ pub(crate) async fn activity(
     ask(&shared, &id, AgentRequest::Activity, take).await
 }
 
-/// Makes a snapshot. The body, if any, is ignored.
+/// Makes node `id` take a snapshot of its state. The request body, if any, is ignored.
 pub(crate) async fn snapshot(
     State(shared): State<Arc<Shared>>,
     TargetNode(id): TargetNode,
@@ -137,7 +138,8 @@ pub(crate) async fn support_bundle(
     ask(&shared, &id, AgentRequest::SupportBundle, take).await
 }
 
-/// Asks a node's agent. `take` extracts the kind of reply that belongs to the request.
+/// Sends `request` to the agent of node `id`, and returns the reply as JSON. `take` unwraps the expected variant of the reply.
+/// Any other variant is an error.
 async fn ask<T>(
     shared: &Shared,
     id: &str,

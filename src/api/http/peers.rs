@@ -17,13 +17,13 @@ use crate::auth::authenticate::Credentials;
 use crate::auth::policy::Policy;
 use crate::error::{ApiError, PeerError};
 
-/// The operations on tickets and peers that the API needs from the transport layer.
+/// The transport layer's operations that the API needs: creating and parsing tickets, and listing, adding and removing peers.
 #[async_trait]
 pub trait PeerExchange: Send + Sync + 'static {
-    /// This node's own ticket, with the addresses that it has now.
+    /// Returns this node's own ticket: a string with its public key and its current addresses.
     fn ticket(&self) -> String;
 
-    /// The nodes that this one knows of, without itself, and how it is connected to them.
+    /// Returns the other nodes that this node knows, and how it is connected to each.
     fn known_peers(&self) -> Vec<KnownPeer>;
 
     /// Parses the ticket of a node.
@@ -35,14 +35,14 @@ pub trait PeerExchange: Send + Sync + 'static {
     /// Generates a join ticket, and returns it with the hash of its secret. Returns `None` while this node has no cluster.
     fn draw_join_ticket(&self) -> Option<(String, SecretHash)>;
 
-    /// Generates a ticket with which one client can get its key admitted, and returns it with the hash of its secret. Returns
-    /// `None` unless this node belongs to a cluster that uses iroh.
+    /// Generates a ticket that lets one client register its public key with the cluster. Returns the ticket and the hash of its
+    /// secret, or `None` unless this node belongs to a cluster that uses iroh.
     fn draw_client_ticket(&self) -> Option<(String, SecretHash)> {
         None
     }
 
-    /// Returns a ticket without a secret, for a client whose key is already admitted. Returns `None` unless this node belongs to
-    /// a cluster that uses iroh.
+    /// Returns a ticket for connecting to this cluster. It has no secret, so it serves only a client whose public key is already
+    /// admitted. Returns `None` unless this node belongs to a cluster that uses iroh.
     fn cluster_ticket(&self) -> Option<String> {
         None
     }
@@ -53,7 +53,8 @@ pub trait PeerExchange: Send + Sync + 'static {
     /// [`PeerError::NotSaved`].
     async fn add_peers(&self, peers: Vec<Peer>) -> Result<(), PeerError>;
 
-    /// Disconnects and forgets a peer that was added at runtime and is not a member. By default, no peer can be removed.
+    /// Disconnects and forgets a peer. The peer must have been added at runtime, and must not be a member. The default
+    /// implementation always fails.
     ///
     /// # Errors
     /// [`PeerError::NotRemovable`] and [`PeerError::NotSaved`].
@@ -67,7 +68,7 @@ pub(crate) async fn list(State(shared): State<Arc<Shared>>) -> Json<PeersForm> {
     Json(known(&shared))
 }
 
-/// Adds peers; all of them, or none if one ticket is bad.
+/// Adds the peers whose tickets are in the request body, or updates their addresses. If one ticket is invalid, no peer is added.
 pub(crate) async fn add(
     State(shared): State<Arc<Shared>>,
     Extension(sender): Extension<Credentials>,
@@ -80,9 +81,9 @@ pub(crate) async fn add(
         tickets.iter().map(|ticket| exchange.parse_ticket(ticket)).collect::<Result<Vec<Peer>, _>>()
     };
     let peers = shared.parsing.run(parsed).await??;
-    // Updating the addresses of known peers needs no leader, because it can be what restores the quorum. But a new key gets
-    // lasting access, so the leader must confirm the sender's permissions. Otherwise a revoked administrator could add a key on
-    // a member that is cut off.
+    // If any peer has a new key, have the leader confirm the sender's permissions, because that key gets lasting access.
+    // Otherwise a revoked administrator could add a key on a member that is cut off. Updating the addresses of known peers needs
+    // no leader, because that update may be what restores the quorum.
     let keys: Vec<_> = shared.api.peers.known_peers().iter().map(|known| known.public_key).collect();
     if peers.iter().any(|peer| !keys.contains(&peer.info.public_key)) {
         shared.authorize(Policy::OPERATION, &sender).await?;
@@ -107,7 +108,7 @@ fn known(shared: &Shared) -> PeersForm {
     PeersForm { ticket: shared.api.peers.ticket(), peers: shared.api.peers.known_peers() }
 }
 
-/// Names a node in the audit log.
+/// Describes a peer for the audit log, by its node ID and its shortened public key.
 pub(crate) fn name(peer: &Peer) -> String {
     format!("node {} with key {}", peer.node_id, peer.info.public_key.short())
 }

@@ -1,4 +1,4 @@
-//! Lists the prefixes that the sender may read, so that the console can open on one of them.
+//! Lists the key prefixes that the sender may read, so that the web console can start by showing one of them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,7 +24,8 @@ pub(crate) async fn readable(
     let candidates: BTreeSet<Bytes> =
         granted.into_iter().map(|range| range.key).chain([Bytes::new()]).collect();
     let mut prefixes: Vec<Bytes> = Vec::new();
-    // The candidates are sorted, so a prefix comes right before the longer prefixes that begin with it.
+    // Keep each readable prefix, unless a shorter one already covers it. The candidates are sorted, so only the last prefix that
+    // was kept can cover the next one.
     for prefix in candidates {
         let is_included = prefixes.last().is_some_and(|shorter| prefix.starts_with(shorter));
         if !is_included && shared.ensure_may_read(&caller, &KeyRange::prefix(prefix.clone())).is_ok() {

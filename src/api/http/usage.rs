@@ -23,26 +23,27 @@ use crate::error::ApiError;
 use crate::traffic::ranking::Ranking;
 use aspen_store::memory::fair_queue::{FairQueue, Permit};
 
-/// Maximum number of concurrent measurements for callers with the role root. All other callers share a separate limit of the
-/// same size, so they cannot delay an operator.
+/// Maximum number of concurrent `aspen top` and `aspen du` measurements for callers with the root role. All other callers share
+/// a separate limit of the same size, so they cannot delay an operator.
 const TURNS_MAX_COUNT: usize = 3;
 
-/// Measurements that may wait in each of the two queues.
+/// Maximum number of measurements that may wait in a queue. There is one queue for callers with the root role, and one for all others.
 const WAITING_MAX_COUNT: usize = 256;
 
-/// Time after which a measurement of sizes stops, and returns what it has counted so far.
+/// Time after which `aspen du` stops adding up sizes, and returns what it has counted so far.
 const SIZES_TIMEOUT_MS: u64 = 25_000;
 
 const _: () = assert!(SIZES_TIMEOUT_MS + limits::REQUEST_TIMEOUT_MS < limits::HTTP_REQUEST_TIMEOUT_MS);
 
-/// A shared future of the load that each member has measured. It yields `None` if the measurement panics.
+/// The result of one load measurement, as a future that several callers can await. It yields the load that each member has
+/// measured, or `None` if the measurement panics.
 type Counts = future::Shared<BoxFuture<'static, Option<Vec<(NodeId, Option<TopReplyForm>)>>>>;
 
 /// Queues and limits the measurements of load (`aspen top`) and of sizes (`aspen du`) that this node's clients ask for.
 pub(crate) struct Turns {
     root: FairQueue,
     others: FairQueue,
-    /// Callers that ask for the same prefix and duration share a measurement of the load.
+    /// The load measurements in progress. Callers that ask for the same prefix and duration share one measurement.
     running: Mutex<Vec<(TopForm, Counts)>>,
 }
 
@@ -92,7 +93,7 @@ pub(crate) async fn top(
     Ok(page(&reply, ReplyShare::default()))
 }
 
-/// Adds up the sizes of keys and of their history.
+/// Adds up the sizes of the keys under a prefix, and of their history, for `aspen du`.
 pub(crate) async fn du(
     State(shared): State<Arc<Shared>>,
     Extension(sender): Extension<Credentials>,
@@ -134,7 +135,7 @@ async fn await_turn(shared: &Shared, sender: &Credentials) -> Result<Permit, Api
     sender.deadline().suspend_for(turn).await.ok_or(refusal)
 }
 
-/// Runs a measurement if the sender may read the prefix before and after it.
+/// Runs `measurement` and returns its result. Checks both before and after it that the sender may read the keys under `prefix`.
 async fn if_readable<T>(
     shared: &Shared,
     sender: &Credentials,

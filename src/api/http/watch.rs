@@ -28,7 +28,8 @@ use crate::error::ApiError;
 use crate::refusal::Refusal;
 use crate::traffic::OpenWatch;
 
-/// Time after which an idle watch sends its revision, so that its client notices when the node is gone.
+/// Time after which an idle watch sends its current revision as a keep-alive. Without such messages, its client could not notice
+/// that the node is gone.
 const WATCH_IDLE_MS: u64 = 5_000;
 
 /// The header in which a reconnecting browser sends the ID of the last event that it has received.
@@ -47,11 +48,12 @@ struct EventStream {
     encoding: Encoding,
     /// Changes that were read but not sent yet.
     ready: VecDeque<Event>,
-    /// The revision after which the client would resume.
+    /// The revision up to which the client has been sent all changes. A client that reconnects resumes after it.
     sent: Revision,
-    /// Ends when the sender's token is revoked.
+    /// A future that completes when the sender's token is revoked.
     revoked: BoxFuture<'static, ()>,
-    /// Ends when this node has been without a leader or a working disk for a few seconds, and so may be missing changes.
+    /// A future that completes once this node has had no leader or no working disk for a few seconds. The node may then be
+    /// missing changes.
     stuck: BoxFuture<'static, ()>,
     has_ended: bool,
     _charge: Charge,
@@ -78,7 +80,7 @@ pub(crate) async fn watch(
     if sender.needs_leader {
         leader_reads.refresh().await?;
     }
-    // This node may have returned a revision to a client, in a reply from the leader, that it has not applied yet. A watch
+    // This node may have passed a client a reply from the leader, with a revision that this node has not applied yet. A watch
     // without a start revision must begin after that revision.
     let shown = leader_reads.returned_but_unapplied();
     let from = from.or(shown.map(Revision::next));
@@ -87,7 +89,8 @@ pub(crate) async fn watch(
         return Err(KvError::Compacted { requested, compacted }.into());
     }
     if let Some(requested) = from.filter(|from| *from > shown.unwrap_or_else(|| reader.revision()).next()) {
-        // The client may have seen a revision on another member that this one has not applied yet.
+        // The start revision is ahead of this node, but the client may have seen it on another member. So ask the leader before
+        // refusing it.
         let current = leader_reads.refresh().await?;
         if requested > current.next() {
             return Err(KvError::FutureRevision { requested, current }.into());
@@ -129,7 +132,8 @@ fn short(event: Bytes) -> Message {
     stream::iter([Ok(event)]).boxed()
 }
 
-/// The revision after the last one that a client has seen, or `None` if it has seen nothing yet.
+/// Returns the revision at which a reconnecting client resumes: the one after its `Last-Event-ID` header. Returns `None` if the
+/// header is absent.
 fn after_last_event(headers: &HeaderMap) -> Result<Option<Revision>, KvError> {
     let Some(sent) = headers.get(LAST_EVENT_ID) else { return Ok(None) };
     let seen = sent.to_str().ok().and_then(|id| id.parse::<u64>().ok());
@@ -138,7 +142,7 @@ fn after_last_event(headers: &HeaderMap) -> Result<Option<Revision>, KvError> {
     next.map(Some).ok_or_else(|| KvError::BadRequest { reason: reason() })
 }
 
-/// The revision with which a client wants to begin.
+/// Converts the query parameter `from` to the watch's start revision. Refuses 0.
 fn first_revision(from: Option<u64>) -> Result<Option<Revision>, KvError> {
     if from == Some(0) {
         let reason = "'from' must be 1 or greater; omit it to start with the next change";
@@ -148,7 +152,8 @@ fn first_revision(from: Option<u64>) -> Result<Option<Revision>, KvError> {
 }
 
 impl EventStream {
-    /// The next server-sent event. It is `None` after an error, or once this node has been unable to get changes for a few seconds.
+    /// Returns the next server-sent event, or `None` once the stream has ended. The stream ends after an error event, or after
+    /// this node has been unable to get changes for a few seconds.
     async fn next(&mut self) -> Option<Message> {
         if self.has_ended {
             return None;
@@ -161,7 +166,8 @@ impl EventStream {
 
     async fn event(&mut self) -> Result<Message, Refusal> {
         loop {
-            // Permissions are checked before each event, so that nothing written after a revocation is sent.
+            // Check the permissions before each event, so that the client gets no change that was written after it lost its
+            // permission.
             self.shared.ensure_may_still_read(&mut self.caller, &self.range)?;
             if let Some(revision) = self.ready.front().map(revision_of) {
                 let count = self.ready.iter().take_while(|event| revision_of(event) == revision).count();
@@ -186,8 +192,8 @@ impl EventStream {
             };
             let Ok(news) = news else {
                 self.changes.ask_progress();
-                // A watch that is still waiting to read past changes has no progress to report. Send its last revision again, as
-                // a keep-alive.
+                // A watch that is still waiting to read past changes cannot report progress. Repeat the last revision that was
+                // sent, as a keep-alive.
                 if self.changes.progress_of_each([0].into_iter()).is_empty() {
                     return Ok(short(sse::progress(self.sent)));
                 }
@@ -211,7 +217,8 @@ impl EventStream {
     }
 
     async fn large(&mut self, revision: Revision, chunks: Chunks) -> Result<Message, Refusal> {
-        // A partly sent event cannot be replaced by an error, so a first pass checks that all keys and values are UTF-8.
+        // If the client wants UTF-8, first read all chunks once to check that their keys and values are UTF-8. An error cannot
+        // be reported once a part of the event is sent.
         let mut unchecked = (self.encoding == Encoding::Utf8).then(|| chunks.clone());
         while let Some(rest) = &mut unchecked {
             match rest.next().await {
@@ -237,7 +244,7 @@ fn revision_of(event: &Event) -> Revision {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision).into()
 }
 
-/// Refuses events whose keys or values the encoding cannot carry.
+/// Fails if `encoding` is UTF-8 and a key or value in `events` is not valid UTF-8.
 fn ensure_encodable(events: &[Event], encoding: Encoding) -> Result<(), KvError> {
     let is_binary = |event: &&Event| {
         let mut bytes = event.kv.iter().chain(&event.prev_kv).flat_map(|kv| [&kv.key, &kv.value]);

@@ -1,10 +1,10 @@
-//! Counts and times the calls of etcd's methods under etcd's metric names. As in etcd, the JSON gateway's calls count too.
+//! Counts and times the calls of etcd's methods, under etcd's metric names. As in etcd, calls through the JSON gateway count too.
 //!
 //! # Invariants
-//! - A call that is counted as started is counted as handled exactly once, however it ends. Dashboards show the
-//!   difference as open streams.
+//! - Each call that is counted as started is later counted as handled exactly once, however it ends. Dashboards show started
+//!   minus handled as the number of open streams.
 //! - Labels come from the table of methods and from [`CODES`], never from a request.
-//! - Each series is looked up in the registry only once.
+//! - Each series is looked up in the metrics registry only once.
 
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
@@ -21,7 +21,7 @@ use tonic::{Code, Status};
 
 use crate::refusal::{GatewayCode, grpc_code};
 
-/// The status codes by their numbers, as Go spells them.
+/// The names of the gRPC status codes, indexed by code, and spelled as in Go's gRPC library.
 const CODES: [&str; 17] = [
     "OK",
     "Canceled",
@@ -42,8 +42,8 @@ const CODES: [&str; 17] = [
     "Unauthenticated",
 ];
 
-/// The gRPC services whose metric series are created before their first call, because the panels of etcd's dashboards would be
-/// empty without them. Creating the series of all methods with all status codes would make 900.
+/// The gRPC services that get metric series at startup, because the panels of etcd's dashboards would otherwise be empty until
+/// the first call. Other series are created on first use, because all methods with all status codes would make 900 series.
 const PANEL_SERVICES: [&str; 3] = ["etcdserverpb.KV", "etcdserverpb.Watch", "etcdserverpb.Lease"];
 
 /// How the duration of a method's calls is measured.
@@ -56,7 +56,7 @@ enum Timing {
     Untimed,
 }
 
-/// The series of one method.
+/// The metrics of one gRPC method: calls started, calls handled by status code, durations and bytes sent.
 pub(crate) struct MethodMetrics {
     labels: [Label; 3],
     timing: Timing,
@@ -67,7 +67,7 @@ pub(crate) struct MethodMetrics {
 }
 
 impl MethodMetrics {
-    /// The series of a method with a name such as `etcdserverpb.KV/Range`.
+    /// Creates the metrics of one gRPC method. `name` has the form `etcdserverpb.KV/Range`.
     pub(crate) fn register(name: &str) -> Arc<Self> {
         let (service, method) = name.split_once('/').expect("a method's name begins with its service");
         let (kind, timing) = match method {
@@ -94,7 +94,7 @@ impl MethodMetrics {
         Arc::new(metrics)
     }
 
-    /// Counts a call that has arrived at `began` as started.
+    /// Counts a call as started. Returns a guard that counts the call as handled when it is dropped. `began` is when the call arrived.
     pub(crate) fn begin(self: &Arc<Self>, began: Instant) -> CountedCall {
         self.started().increment(1);
         let began = (self.timing != Timing::Untimed).then_some(began);
@@ -118,8 +118,8 @@ impl MethodMetrics {
     }
 }
 
-/// A call in progress, which is counted as handled when it is dropped. If it has no gRPC status code by then, its client has
-/// disconnected.
+/// A guard for a call in progress. Dropping it counts the call as handled. A call that has no gRPC status code by then counts as
+/// cancelled, because its client has disconnected.
 pub(crate) struct CountedCall {
     method: Arc<MethodMetrics>,
     /// When the call began. It is `None` once its duration is recorded, or if the method is not timed.
@@ -154,7 +154,7 @@ impl Drop for CountedCall {
 }
 
 fn code_in(headers: &HeaderMap) -> Option<Code> {
-    // There are only one or two headers, so a search is faster than hashing the name.
+    // There are only one or two headers, so a linear search is faster than a hash lookup.
     let (_, code) = headers.iter().find(|(name, _)| **name == Status::GRPC_STATUS)?;
     Some(Code::from_bytes(code.as_bytes()))
 }
@@ -178,7 +178,8 @@ impl HttpBody for CountedBody {
             Some(Ok(frame)) => match frame.data_ref() {
                 Some(data) => {
                     call.method.sent_bytes.increment(data.len() as u64);
-                    // A body of known length is not polled again after its last data, so count the call as successful now.
+                    // A body of known length is not polled again after its last data. So if this is the last data, count the
+                    // call as successful now.
                     body.is_end_stream().then_some(Code::Ok)
                 }
                 None => frame.trailers_ref().and_then(code_in),

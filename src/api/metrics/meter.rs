@@ -1,6 +1,6 @@
 //! Counts and times the writes or the reads of clients.
 //!
-//! A request must never look a metric up in the registry, so a meter holds its handles.
+//! A `Meter` holds the handles of its metrics, because a request must never look a metric up in the registry.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
@@ -15,13 +15,13 @@ pub(crate) struct Meter {
     failed: Counter,
     pending: Gauge,
     seconds: Histogram,
-    // The number and the total duration of requests, for the samples of the load. They are kept here too, because the values of
-    // the registry's metrics cannot be read back.
+    // The number and total duration of requests since the last load sample. They repeat what the metrics above count, because
+    // metric values cannot be read back from the registry.
     count: AtomicU64,
     sum_us: AtomicU64,
 }
 
-/// The requests that ended in one interval.
+/// The number and total duration of the requests that ended in one sample interval.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Tally {
     pub count: u64,
@@ -29,7 +29,7 @@ pub(crate) struct Tally {
 }
 
 impl Meter {
-    /// Registers the metrics of `put` or `get`.
+    /// Creates a meter and registers its metrics. `kind` is `put` or `get`, and becomes part of the metric names.
     pub(crate) fn new(kind: &str) -> Self {
         Self {
             ended: counter!(format!("aspen_{kind}s_total")),
@@ -53,7 +53,8 @@ impl Meter {
     }
 }
 
-/// A request in progress. It counts as failed if it is dropped without an outcome: its client has stopped waiting.
+/// Times a request in progress, and counts it when dropped. If `end` was not called, the client has stopped waiting, and the
+/// request counts as failed.
 pub(crate) struct Timer<'a> {
     meter: &'a Meter,
     began: Instant,
@@ -61,7 +62,8 @@ pub(crate) struct Timer<'a> {
 }
 
 impl Timer<'_> {
-    /// Counts the request and passes its outcome on.
+    /// Counts the request as ended, and returns `outcome` unchanged. The request counts as failed only if its error is the
+    /// cluster's fault.
     pub(crate) fn end<T>(mut self, outcome: Result<T, KvError>) -> Result<T, KvError> {
         self.has_failed = outcome.as_ref().is_err_and(is_fault_of_cluster);
         outcome

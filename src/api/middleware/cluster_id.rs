@@ -1,7 +1,7 @@
-//! Names this node's cluster in responses, and refuses requests that are meant for another cluster.
+//! Provides this node's cluster ID for responses, and refuses requests that carry another cluster's ID.
 //!
-//! A node that lost its data directory may bootstrap a second cluster at its old address. A client that sends the ID of
-//! the first cluster is not served by the second.
+//! A node that lost its data directory may bootstrap a second cluster at its old address. The check keeps that cluster from
+//! serving clients that expect the first one.
 //!
 //! # Invariants
 //! The cluster ID is cached once the node has one, because it never changes while the process runs.
@@ -15,12 +15,13 @@ use axum::http::{HeaderMap, HeaderValue};
 
 use crate::error::ApiError;
 
-/// The cluster of this node, once it belongs to one.
+/// Caches this node's cluster ID, once the node belongs to a cluster.
 #[derive(Default)]
 pub(crate) struct OwnCluster(OnceLock<ClusterHeader>);
 
 impl OwnCluster {
-    /// Refuses a request that is meant for another cluster. A node without a cluster accepts any valid ID.
+    /// Refuses a request whose cluster ID header is malformed or names another cluster. A request without that header passes. A
+    /// node without a cluster accepts any valid ID.
     pub(crate) fn check(
         &self,
         controller: &dyn ClusterController,

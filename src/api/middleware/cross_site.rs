@@ -1,8 +1,11 @@
 //! Refuses requests that a browser sends on behalf of another site's page.
 //!
 //! If no token is required, every program on the machine may read and write, including a browser. Web pages must not get that
-//! access. Two signs reveal such a request. First, a browser's headers name the site that the request comes from. Second, if a
-//! page has made its own host name resolve to this machine (DNS rebinding), the request is addressed to that foreign name.
+//! access. A request from such a page shows one of two signs:
+//!
+//! - The browser's headers say that the request comes from another site.
+//! - The request is addressed to a foreign host name, which the page has made resolve to this machine (DNS rebinding).
+//!
 //! Probes and programs such as curl show neither sign.
 
 use std::net::IpAddr;
@@ -27,8 +30,9 @@ pub(crate) fn refuse(head: &Parts, channel: &Channel, names: &[AllowedHost]) -> 
     }
     let text = |name| head.headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
     let host = text(header::HOST).or_else(|| Some(head.uri.authority()?.as_str().into()));
-    // Check the host name against DNS rebinding. With TLS that is not needed, because the browser has verified that the name is
-    // this node's. Requests on a Unix socket are checked too, because `ssh -L` or a proxy can connect a browser to it.
+    // Refuse an unknown host name, to prevent DNS rebinding. With TLS that is not needed, because the browser has verified that
+    // the name is this node's. Requests on a Unix socket are checked too, because `ssh -L` or a proxy can connect a browser to
+    // that socket.
     if let Some(host) = &host
         && !has_tls
         && !is_address(host)
@@ -54,12 +58,12 @@ fn without_port(host: &str) -> &str {
     }
 }
 
-/// Whether the name is one that no other site can have: an IP address or localhost, with a port or without.
+/// Whether `host` is an IP address or `localhost`, with or without a port. Another site cannot have such a host name.
 fn is_address(host: &str) -> bool {
     let name = without_port(host);
     let bare = name.strip_prefix('[').and_then(|name| name.strip_suffix(']')).unwrap_or(name);
-    // The unspecified address, such as `0.0.0.0`, does not count: browsers let pages send requests to it without the headers
-    // that name the page's site.
+    // Exclude the unspecified address, such as `0.0.0.0`. Browsers let pages send requests to it without the headers that name
+    // the page's site.
     let is_ip = |text: &str| text.parse::<IpAddr>().is_ok_and(|ip| !ip.is_unspecified());
     bare.eq_ignore_ascii_case("localhost") || is_ip(bare) || is_ip(host)
 }

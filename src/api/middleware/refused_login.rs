@@ -1,8 +1,8 @@
-//! Refuses a request that has no valid token with etcd's own error code and text, because etcd's clients log in again only if
-//! they get those.
+//! Builds the error response for a request to etcd's API that has no valid token. It uses etcd's own error code and text,
+//! because etcd's clients log in again only if they get those.
 //!
-//! Aspen also refuses for reasons that etcd lacks, such as a node's token or a revoked client. Aspen's reason is sent in
-//! addition to etcd's text: in the gRPC metadata `aspen-reason`, and in the field `aspen` of the JSON gateway's response.
+//! Aspen also refuses for reasons that etcd lacks, such as a missing node token or a revoked client. So Aspen's reason is sent
+//! in addition to etcd's text: in the gRPC metadata `aspen-reason`, or in the field `aspen` of the JSON gateway's response.
 
 use aspen_model::{AuthError, KvError};
 use axum::Json;

@@ -18,25 +18,25 @@
 //!
 //! # Invariants
 //! * Indices count from the newest entry, and h2's table holds a subset of the entries that the client has added. So h2 still
-//! has every entry that the client may refer to, and the filter need not track sizes or evictions.
+//!   has every entry that the client may refer to, and the filter need not track sizes or evictions.
 //! * Only the value of a literal `:authority` is decoded. Most clients send one for each connection.
 //! * A block never grows.
 
 use axum::http::uri::Authority;
 use httlib_huffman::DecoderSpeed;
 
-/// Size of the table that the client may use. It is the default of HTTP/2.
+/// Maximum size of the client's HPACK dynamic table. It is the default of HTTP/2.
 pub(super) const TABLE_MAX_BYTES: u32 = 4_096;
 
-/// Size of an entry whose name and value are empty.
+/// The size that HPACK counts for a table entry whose name and value are empty. No entry is smaller.
 const ENTRY_MIN_BYTES: u32 = 32;
 
 const _: () = assert!(TABLE_MAX_BYTES / ENTRY_MIN_BYTES <= u128::BITS);
 
-/// The static entry `:authority`, whose value is empty.
+/// The index of `:authority`, with an empty value, in HPACK's static table.
 const AUTHORITY_INDEX: u32 = 1;
 
-/// The newest entry of the dynamic table.
+/// The index of the newest entry in HPACK's dynamic table.
 const NEWEST_INDEX: u32 = 62;
 
 const NAME: &[u8] = b":authority";
@@ -44,17 +44,19 @@ const NAME: &[u8] = b":authority";
 /// `NAME` in Huffman code. A string has only one such encoding.
 const NAME_IN_HUFFMAN: &[u8] = b"\xb8\x3b\x53\x39\xec\x32\x7d\x7f";
 
-/// What is known of the client's dynamic table: one bit for each entry, the lowest for the newest.
+/// Removes invalid `:authority` fields from the header blocks of one connection. It tracks the client's HPACK dynamic table in
+/// bit sets, with one bit for each entry. The lowest bit is the newest entry.
 #[derive(Debug, Default)]
 pub(super) struct AuthorityFilter {
-    /// Entries whose name is `:authority`.
+    /// One bit for each table entry whose name is `:authority`.
     authorities: u128,
     /// One bit for each `:authority` entry that was filtered out, and so is missing from h2's table.
     removed: u128,
 }
 
 impl AuthorityFilter {
-    /// Appends the filtered block to `output`. Returns `None` if the block is malformed.
+    /// Appends the header block `block` to `output`, without its invalid `:authority` fields. Returns `None` if the block is
+    /// malformed.
     pub(super) fn filter(&mut self, mut block: &[u8], output: &mut Vec<u8>) -> Option<()> {
         while let Some(&first) = block.first() {
             match first {
@@ -72,7 +74,7 @@ impl AuthorityFilter {
                     self.authorities = (self.authorities << 1) | u128::from(is_authority);
                     self.removed = (self.removed << 1) | u128::from(is_removed);
                 }
-                // A new size of the table.
+                // An update of the dynamic table's size, which is copied unchanged.
                 0x20.. => put_integer(output, 0x20, 0x1f, take_integer(&mut block, 0x1f)?),
                 // A literal that does not enter the table.
                 _ => _ = self.filter_literal(&mut block, 0x0f, output)?,
@@ -116,7 +118,7 @@ fn bit_of(index: u32) -> Option<u128> {
     index.checked_sub(NEWEST_INDEX).map_or(Some(0), |age| 1_u128.checked_shl(age))
 }
 
-/// A name or a value, as it was sent.
+/// An HPACK string (a header's name or value) as the client sent it, so possibly Huffman-coded.
 struct Text<'a> {
     bytes: &'a [u8],
     is_huffman: bool,
@@ -144,7 +146,8 @@ impl<'a> Text<'a> {
     }
 }
 
-/// Reads an integer that begins in the `mask` bits of the first byte. Like h2, it accepts five bytes at most.
+/// Removes an HPACK integer from the front of `block`. `mask` selects the bits of the first byte that belong to the integer.
+/// Like h2, this function accepts at most five bytes.
 fn take_integer(block: &mut &[u8], mask: u8) -> Option<u32> {
     let mut value = u32::from(block.split_off_first()? & mask);
     if value < u32::from(mask) {
@@ -160,7 +163,8 @@ fn take_integer(block: &mut &[u8], mask: u8) -> Option<u32> {
     None
 }
 
-/// Writes an integer that begins in the `mask` bits of the first byte. `kind` has the other bits of that byte.
+/// Appends `value` as an HPACK integer. `mask` selects the bits of the first byte that belong to the integer, and `kind`
+/// supplies that byte's other bits.
 pub(super) fn put_integer(output: &mut Vec<u8>, kind: u8, mask: u8, value: u32) {
     let low_byte = |value: u32| value.to_le_bytes()[0];
     let Some(mut rest) = value.checked_sub(u32::from(mask)) else {

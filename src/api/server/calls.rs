@@ -11,12 +11,13 @@ use futures::{FutureExt, StreamExt, stream};
 use tokio::sync::mpsc;
 use tokio::task::coop;
 
-/// Polls after which a call gets a task of its own. A put or a get takes two to five.
+/// How often a call is polled in its connection's task before it moves to a task of its own. A put or a get takes two to five polls.
 const SHARED_POLLS_MAX_COUNT: usize = 8;
 
 type Call = BoxFuture<'static, ()>;
 
-/// hyper's executor for one connection. The connection's limit of streams bounds the queue.
+/// The executor to which hyper passes the calls of one HTTP/2 connection. It queues them for the connection's own task. The
+/// queue needs no limit, because the connection's stream limit bounds it.
 #[derive(Clone)]
 pub(super) struct Calls(mpsc::UnboundedSender<Call>);
 
@@ -31,7 +32,7 @@ impl Calls {
 
 impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Calls {
     fn execute(&self, call: F) {
-        // The queue closes only when the connection has ended.
+        // Ignore a failure to send, which happens only after the connection has ended.
         self.0.send(Box::pin(call)).ok();
     }
 }
@@ -42,7 +43,7 @@ async fn run(mut call: Call) {
         if !coop::has_budget_remaining() {
             break;
         }
-        // A panic ends its own call only, as it does in a task.
+        // Catch a panic, so that it ends only this call and not the whole connection.
         if futures::poll!(AssertUnwindSafe(&mut call).catch_unwind()).is_ready() {
             return;
         }

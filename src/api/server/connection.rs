@@ -1,19 +1,20 @@
 //! Decides which connections are admitted, and holds the state that the requests of a connection share.
 //!
-//! Each admitted connection takes a slot. A connection from another machine counts as unauthenticated until one of its requests
-//! is authorized. Unauthenticated connections must not use up the slots that clients with a token and health probes need.
+//! Each admitted connection takes a slot, which counts it against the connection limit. A connection from another machine counts
+//! as unauthenticated until one of its requests is authorized. Unauthenticated connections must not use up the slots that health
+//! probes and clients with a token need.
 //!
 //! # Invariants
-//! * The number of slots follows from the limits on open files and memory. One source address may take all but a sixteenth of
-//! the slots. All loopback addresses together count as one source.
-//! * At most `HTTP_UNAUTHENTICATED_MAX_COUNT` connections, and at most half of all, are unauthenticated. One source may have
-//! `HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT` of those, and its further connections are closed.
-//! * Half of the remaining slots are available to the unauthenticated connections of [known addresses](super::known_sources).
-//! Once those slots are taken, the limits above apply to known addresses too.
-//! * If no slot is left, a new connection is still served for one request, or for two seconds of HTTP/2. A health probe thus
-//! gets its answer, and any other client gets an error that names the limit. Only the newest `HTTP_PROBES_MAX_COUNT` such
-//! connections are kept, because a probe sends its request at once. A few that carry an operator's request, such as a backup,
-//! are kept until that request is answered.
+//! - The number of slots follows from the limits on open files and memory. One source address may take all but a sixteenth of
+//!   the slots. All loopback addresses together count as one source.
+//! - At most `HTTP_UNAUTHENTICATED_MAX_COUNT` connections, and at most half of all, are unauthenticated. One source may have
+//!   `HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT` of those, and its further connections are closed.
+//! - [Known addresses](super::known_sources), from which a client has authenticated before, may use half of the remaining slots
+//!   for unauthenticated connections. Once those slots are taken, the limits above apply to known addresses too.
+//! - If no slot is left, a new connection is still served for one request, or for two seconds of HTTP/2. A health probe thus
+//!   gets its answer, and any other client gets an error that names the limit. Only the newest `HTTP_PROBES_MAX_COUNT` such
+//!   connections are kept, because a probe sends its request at once. A few that carry an operator's request, such as a backup,
+//!   are kept until that request is answered.
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -31,17 +32,17 @@ use super::tls::ClientCertificate;
 use aspen_access::connection_limit::{ConnectionLimit, Slot, Source};
 use aspen_access::open_files::HTTP_PROBES_MAX_COUNT;
 
-/// The most connections from other machines on which no request was authorized yet. The remaining slots are left to clients that
-/// have a token.
+/// Maximum number of unauthenticated connections: those from other machines that have not sent an authorized request yet. It
+/// keeps the rest of the connection limit free for clients that have a token.
 const HTTP_UNAUTHENTICATED_MAX_COUNT: usize = 2_048;
 
-/// Unauthenticated connections from one address. It is far more than a client opens at once, and it takes eight addresses
-/// to reach the overall limit.
+/// Maximum number of unauthenticated connections from one address. It is far more than a client opens at once, yet it takes
+/// eight addresses to reach `HTTP_UNAUTHENTICATED_MAX_COUNT`.
 pub(crate) const HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT: usize = 256;
 
 const _: () = assert!(HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT * 8 <= HTTP_UNAUTHENTICATED_MAX_COUNT);
 
-/// Calls of gRPC's health service that each connection may have in progress: a watch and a check.
+/// Number of concurrent gRPC health calls that are reserved for each connection: enough for one watch and one check.
 const OWN_HEALTH_CALLS_MAX_COUNT: usize = 2;
 
 const THIS_MACHINE: Source = Source::Ip(IpAddr::V4(Ipv4Addr::LOCALHOST));
@@ -62,7 +63,8 @@ pub(crate) enum ConnectionSlot {
     /// The connection is within the limit, and holds `slot`. If it comes from another machine, it also holds a slot of the
     /// separate limit on unauthenticated connections, until one of its requests is authorized.
     Granted { slot: Slot, unauthenticated: Option<Slot> },
-    /// No slot is left. The connection is served briefly, and is closed when this token is cancelled.
+    /// The connection limit is reached. The connection is served only briefly, which is enough for a health probe. Cancelling
+    /// this token closes it.
     ForProbe(CancellationToken),
 }
 
@@ -83,7 +85,7 @@ pub(crate) enum Channel {
     },
 }
 
-/// A connection, as the requests on it see it.
+/// The state that all requests on one client connection share.
 #[derive(Debug)]
 pub(crate) struct Connection {
     pub(crate) channel: Channel,
@@ -92,29 +94,31 @@ pub(crate) struct Connection {
     pub(crate) caller: SocketOwner,
     /// The client's address, or `None` if the connection comes from this machine or through a tunnel.
     pub(crate) origin: Option<Origin>,
-    /// This connection's slot in the limit on unauthenticated connections. A connection from another machine holds it until one
-    /// of its requests is authorized.
+    /// Counts this connection against the limit on unauthenticated connections. It is `Some` only for a connection from another
+    /// machine, and only until one of its requests is authorized.
     unauthenticated: Mutex<Option<Slot>>,
-    /// Cancelled once a request was authorized, or the client has shown a certificate.
+    /// Signals that this connection is authenticated. It is cancelled once a request on it was authorized, or the client has
+    /// presented a certificate.
     pub(crate) authenticated: CancellationToken,
-    /// Whether the connection is beyond the limit, and so is served only briefly.
+    /// Whether the connection exceeds the node's connection limit. It is then served only briefly, which is enough for a health probe.
     pub(crate) is_for_probe: bool,
     /// Set if this connection exceeds the connection limit, but has taken one of the extra slots that are reserved for
     /// operators' requests.
     pub(crate) operator_slot: Arc<OnceLock<OwnedSemaphorePermit>>,
-    /// A semaphore with one permit, which reserves one login for this connection. While a login holds the permit, the timeout
-    /// for unauthenticated HTTP/2 connections waits for that login to finish.
+    /// A semaphore with one permit, which lets this connection run one login even if the node's login limit is reached. While a
+    /// login holds the permit, an unauthenticated HTTP/2 connection is not closed at its timeout.
     pub(crate) login: Arc<Semaphore>,
     pub(crate) health_calls: Arc<Semaphore>,
-    /// How many bytes of this connection's allowance its calls currently use. The allowance is the memory that was reserved for
-    /// those calls when the connection was accepted.
+    /// The bytes that this connection's calls currently use of its allowance. The allowance is memory that was reserved for
+    /// calls when the connection was accepted.
     pub(crate) used_allowance_bytes: Arc<AtomicUsize>,
-    /// Cancelled once a request body has stalled while another body on this connection was waiting for memory. The unread frames
-    /// of the waiting body may be blocking the stalled one. So from then on, this connection's large bodies are read even while
-    /// they wait for memory.
+    /// Signals that this connection's large request bodies must be read even while they wait for memory. It is cancelled once
+    /// one body has stalled while another was waiting for memory. The unread frames of the waiting body may be what blocks the
+    /// stalled one.
     pub(crate) needs_read_ahead: CancellationToken,
     pub(crate) inflow: Arc<Inflow>,
-    /// Set once a backup or a snapshot has begun on this connection. Its client may then pause for longer.
+    /// Set once the client has begun to download a backup or a snapshot on this connection. The connection then has a longer
+    /// write timeout.
     pub(crate) has_backup: AtomicBool,
 }
 
@@ -147,7 +151,7 @@ impl ConnectionSlots {
         (!is_of_this_machine(addr)).then(|| Origin { source: Source::at(addr), known: self.known.clone() })
     }
 
-    /// Names the limit that left no slot for a connection from `addr`.
+    /// Describes, for a log message, which connection limit a new connection from `addr` has hit.
     pub(crate) fn limit_reached(&self, addr: SocketAddr) -> String {
         if !is_of_this_machine(addr) && self.unauthenticated.try_permit().is_none() {
             format!("{} unauthenticated connections", unauthenticated_max_count(self.max_count))
@@ -158,7 +162,8 @@ impl ConnectionSlots {
         }
     }
 
-    /// Admits a connection. Returns `None` if it must be closed, because its source has too many unauthenticated ones.
+    /// Admits a new connection from `addr`, either within the connection limit or only briefly. Returns `None` if it must be
+    /// closed, because that address has too many unauthenticated connections.
     pub(crate) fn admit(&mut self, addr: SocketAddr) -> Option<ConnectionSlot> {
         let is_own = is_of_this_machine(addr);
         let source = if is_own { THIS_MACHINE } else { Source::at(addr) };
@@ -175,8 +180,8 @@ impl ConnectionSlots {
         }
     }
 
-    /// Takes a slot for a connection that comes through the tunnel of the admitted client with this key. Returns `None` if no
-    /// slot is left.
+    /// Counts a connection from an `aspen connect` tunnel against the connection limit. `key` is the public key of the tunnel's
+    /// client. Returns `None` if the limit is reached.
     pub(crate) fn admit_client(&self, key: PublicKey) -> Option<Slot> {
         self.all.take(Source::Client(key))
     }
@@ -213,7 +218,7 @@ impl Connection {
         }
     }
 
-    /// Sets the connection's channel. A client certificate authenticates the connection.
+    /// Sets how the connection reaches the node. If `channel` has a client certificate, also marks the connection as authenticated.
     pub(crate) fn over(self, channel: Channel) -> Self {
         if matches!(channel, Channel::Tls(Some(_))) {
             self.note_authenticated();
@@ -221,7 +226,7 @@ impl Connection {
         Self { channel, ..self }
     }
 
-    /// Whether it comes from another machine, and no request was authorized yet.
+    /// Whether the connection comes from another machine, and none of its requests was authorized yet.
     pub(crate) fn is_unauthenticated(&self) -> bool {
         self.unauthenticated.lock().unwrap_or_else(PoisonError::into_inner).is_some()
     }
@@ -230,16 +235,17 @@ impl Connection {
         self.health_calls.available_permits() < OWN_HEALTH_CALLS_MAX_COUNT
     }
 
-    /// Returns whether the connection may stay open while it is idle. An authenticated connection always may. An unauthenticated
-    /// one tries to take one of the slots that are reserved for addresses from which a client has authenticated before.
+    /// Returns whether the connection may stay open while it is idle. An authenticated or local connection always may. Any other
+    /// connection may only if a client has authenticated from its address before. It then also needs one of the slots that are
+    /// reserved for such addresses, which this call tries to take.
     pub(crate) fn try_keep(&self) -> bool {
         let mut unauthenticated = self.unauthenticated.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(slot) = unauthenticated.as_mut() else { return true };
         self.origin.as_ref().is_some_and(|origin| origin.try_make_spare(slot))
     }
 
-    /// Marks the connection as authenticated, because one of its requests was authorized. This frees its slot for
-    /// unauthenticated connections, and lifts the limits that apply to those.
+    /// Marks the connection as authenticated, because one of its requests was authorized. The limits on unauthenticated
+    /// connections then no longer count it or apply to it.
     pub(crate) fn note_authenticated(&self) {
         if !self.authenticated.is_cancelled() {
             self.unauthenticated.lock().unwrap_or_else(PoisonError::into_inner).take();

@@ -13,14 +13,15 @@ use super::HTTP2_PREFACE;
 use super::authority::AuthorityFilter;
 use crate::HTTP_HEADER_MAX_BYTES;
 
-/// Largest payload of a frame. It is the default of HTTP/2.
+/// Maximum payload of an HTTP/2 frame. It is the protocol's default.
 pub(super) const FRAME_MAX_BYTES: u32 = 16 * 1024;
 
-/// The largest total size of the frames of one header block, including their frame headers. h2 also ends the connection at this
-/// size. It answers a request whose headers are only somewhat too large with status 431.
+/// Maximum total size of the frames that carry one header block, including their frame headers. A larger block ends the
+/// connection, as it would in h2. If a request's headers are too large but below this size, h2 answers with status 431.
 pub(super) const BLOCK_MAX_BYTES: usize = 4 * HTTP_HEADER_MAX_BYTES;
 
-/// Capacity that a buffer keeps between uses. Ordinary requests fit, so they allocate nothing.
+/// Capacity to which the buffers for filtered frames and header blocks shrink after each use. Ordinary requests fit, so they
+/// allocate nothing.
 pub(super) const KEPT_BUFFER_BYTES: usize = 2 * 1024;
 
 const HEAD_BYTES: usize = 9;
@@ -35,7 +36,7 @@ pub(super) const END_HEADERS: u8 = 0x4;
 pub(super) const PADDED: u8 = 0x8;
 pub(super) const PRIORITY: u8 = 0x20;
 
-/// The first nine bytes of a frame.
+/// The header of an HTTP/2 frame, which is its first nine bytes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Head {
     pub(super) length: usize,
@@ -47,7 +48,7 @@ pub(super) struct Head {
 impl Head {
     fn parse([a, b, c, kind, flags, stream @ ..]: [u8; HEAD_BYTES]) -> Self {
         let length = (usize::from(a) << 16) | (usize::from(b) << 8) | usize::from(c);
-        // The highest bit is reserved.
+        // Clear the highest bit of the stream ID, which HTTP/2 reserves.
         Self { length, kind, flags, stream: u32::from_be_bytes(stream) & (u32::MAX >> 1) }
     }
 
@@ -58,34 +59,34 @@ impl Head {
     }
 }
 
-/// What the next bytes of the input are.
+/// The state of the frame filter: what it expects the next input bytes to be.
 #[derive(Clone, Copy, Debug)]
 enum Next {
     /// The next `left` bytes pass unchanged. The header of the next frame follows them.
     Passed { left: usize },
-    /// The rest of a head.
+    /// The rest of a frame header, of which the first `filled` bytes have arrived.
     Head { bytes: [u8; HEAD_BYTES], filled: usize },
     /// The rest of the payload of a HEADERS or CONTINUATION frame.
     Fragment { head: Head, left: usize },
-    /// Input after an error.
+    /// The input was malformed, so all further bytes are discarded.
     Discarded,
 }
 
 const NEXT_FRAME: Next = Next::Head { bytes: [0; HEAD_BYTES], filled: 0 };
 
-/// The filter of one connection. Its input begins with the preface.
+/// Filters the frames that the client sends on one HTTP/2 connection. Its input must begin with the HTTP/2 connection preface.
 #[derive(Debug)]
 pub(super) struct FrameFilter {
     next: Next,
-    /// The HEADERS frame of the block that is being collected.
+    /// The frame header of the HEADERS frame that opened the current header block. It is `None` between blocks.
     opening: Option<Head>,
-    /// The size of that block's frames so far.
+    /// The total size of the current header block's frames so far.
     framed_bytes: usize,
     block: Vec<u8>,
     filtered: Vec<u8>,
     authorities: AuthorityFilter,
-    /// The number of filtered frames, minus those that the connection's reader has already passed to h2 in earlier batches. The
-    /// reader yields to other tasks after each batch, and uses this count to size the next one.
+    /// A count of filtered frames, which the connection's reader uses to pass them to h2 in batches. The filter adds one for
+    /// each frame. The reader subtracts each full batch, and then yields to other tasks.
     pub(super) frames_count: usize,
 }
 
@@ -102,18 +103,20 @@ impl FrameFilter {
         }
     }
 
-    /// Skips `length` bytes of input if they all pass unchanged, so that the caller need not copy them.
+    /// Skips the next `length` bytes of input if they all pass unchanged, and returns whether it did. The caller can then give
+    /// those bytes to h2 without copying them.
     pub(super) fn try_skip(&mut self, length: usize) -> bool {
         let Next::Passed { left } = &mut self.next else { return false };
         left.checked_sub(length).map(|rest| *left = rest).is_some()
     }
 
-    /// Takes the next bytes of the connection, and appends what h2 is to read to `output`.
+    /// Filters the next bytes from the client, and appends the result to `output` for h2 to read.
     pub(super) fn filter(&mut self, input: &[u8], output: &mut Vec<u8>) {
         if self.try_filter(input, output).is_none() {
             tracing::debug!("an HTTP/2 client sent a frame or header block that is malformed or too large");
             self.next = Next::Discarded;
-            // Make h2 end the connection: it answers a CONTINUATION frame that follows no HEADERS frame with GOAWAY.
+            // Make h2 end the connection, by giving it a CONTINUATION frame without a preceding HEADERS frame. h2 answers that
+            // with GOAWAY.
             Head { length: 0, kind: CONTINUATION, flags: END_HEADERS, stream: 1 }.put(output);
         }
     }

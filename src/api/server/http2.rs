@@ -6,7 +6,7 @@
 //!
 //! # Invariants
 //! * Request bytes that no handler has read take at most [`MemorySizes::stream_window_bytes`] for each stream, and
-//! `CONNECTION_WINDOW_BYTES` for each connection.
+//!   `CONNECTION_WINDOW_BYTES` for each connection.
 //! * An unauthenticated connection is read at about `UNAUTHENTICATED_BURST_BYTES` each `UNAUTHENTICATED_PAUSE_MS`.
 
 use std::io;
@@ -29,44 +29,44 @@ use super::frames::{FRAME_MAX_BYTES, FrameFilter, KEPT_BUFFER_BYTES};
 use super::inflow::Inflow;
 use crate::HTTP_HEADER_MAX_BYTES;
 
-/// Silence after which the node pings a client.
+/// How long an HTTP/2 client may send nothing before the node pings it.
 const PING_INTERVAL_MS: u64 = 30_000;
 
 /// Time in which a client must answer a ping. It is long, because the client may be short of CPU and have megabytes of replies
 /// to read before it sees the ping. A client may also pause while it downloads a backup.
 const PING_TIMEOUT_MS: u64 = aspen_model::limits::BACKUP_PIECE_TIMEOUT_MS;
 
-/// Determines a connection's stream limit, which is the node's memory for open calls divided by this number. Each call reserves
-/// more memory than this, so the memory runs out first, and the call is refused with an error. At the stream limit, the client
-/// would instead wait without any error.
+/// The node's memory for open calls, divided by this number, gives a connection's stream limit. Each call reserves more than
+/// this, so the memory runs out before the stream limit is reached. That is intended: a call without memory gets an error,
+/// whereas a client at the stream limit would wait silently.
 const BYTES_PER_STREAM: usize = 4 * 1024;
 
 /// How many frames are passed to h2 before the connection's task yields. Without this limit, h2 would read thousands of frames
 /// before memory is reserved for any of their calls.
 const FRAMES_PER_TURN_COUNT: usize = 64;
 
-/// The most streams that the node may reset during the life of a connection because it cannot use their frames. The limit is
-/// high because ordinary clients cause such resets too, for example by sending the body of a call that was already refused.
+/// Maximum number of streams that the node may reset over a connection's lifetime because of unusable frames. The limit is high
+/// because ordinary clients cause such resets too, for example by sending the body of a call that was already refused.
 const LOCAL_RESETS_MAX_COUNT: usize = 1_000_000;
 
 /// The largest flow-control window of a connection, which limits the unread bytes of all its streams. It is the maximum that
 /// HTTP/2 allows.
 ///
-/// A small node lowers the window to the size of its memory for open calls. Even then, request bodies that wait for memory
-/// cannot fill the window and block other bodies. h2 counts each unread small frame as 256 bytes, and closes the connection if
-/// those frames take half of the window.
+/// A node with little memory lowers the window to its memory budget for open calls. Even that window is too large to be filled
+/// by request bodies that wait for memory, so those cannot block other bodies. The window must also be large because h2 counts
+/// each unread small frame as 256 bytes. h2 closes the connection if such frames take half of the window.
 const CONNECTION_WINDOW_BYTES: usize = i32::MAX as usize;
 
-/// Bytes that are read from an unauthenticated connection before a pause. The first request that is authorized ends the
-/// pause and the limit.
+/// How many bytes are read from an unauthenticated connection before reading pauses. This throttling ends as soon as one of the
+/// connection's requests is authorized.
 pub(super) const UNAUTHENTICATED_BURST_BYTES: usize = 64 * 1024;
 
-/// The pause after each `UNAUTHENTICATED_BURST_BYTES` that are read from an unauthenticated connection. The body of an
-/// unauthenticated request stays unread for a second at most, so at this rate the connection holds less than a megabyte of
-/// bodies.
+/// How long reading from an unauthenticated connection pauses after each `UNAUTHENTICATED_BURST_BYTES`. An unauthenticated
+/// request's body stays buffered for at most a second. So at this rate, the connection buffers less than a megabyte of bodies.
 pub(super) const UNAUTHENTICATED_PAUSE_MS: u64 = 100;
 
-/// Returns the builder of a connection, which must read through a [`Reader`].
+/// Returns hyper's builder for an HTTP/2 connection, configured with this node's limits. The connection must read its input
+/// through a [`Reader`].
 pub(super) fn builder<E>(executor: E, memory: &MemorySizes) -> Builder<E> {
     let window_bytes = CONNECTION_WINDOW_BYTES.min(memory.open_bytes);
     let streams_max_count = window_bytes / BYTES_PER_STREAM;
@@ -77,7 +77,8 @@ pub(super) fn builder<E>(executor: E, memory: &MemorySizes) -> Builder<E> {
         .keep_alive_interval(Duration::from_millis(PING_INTERVAL_MS))
         .keep_alive_timeout(Duration::from_millis(PING_TIMEOUT_MS))
         .max_concurrent_streams(u32::try_from(streams_max_count).expect("it is less than the window"))
-        // A client may reset all its streams while the node is paused, and h2 must not close the connection as if that were a flood.
+        // Allow as many pending resets as there are streams. A client may reset all its streams while the node is paused, and h2
+        // must not mistake that for a flood and close the connection.
         .max_pending_accept_reset_streams(streams_max_count)
         .max_local_error_reset_streams(LOCAL_RESETS_MAX_COUNT)
         .initial_stream_window_size(u32::try_from(memory.stream_window_bytes).expect("it is some kilobytes"))
@@ -89,12 +90,13 @@ pub(super) fn builder<E>(executor: E, memory: &MemorySizes) -> Builder<E> {
     builder
 }
 
-/// Reads the bytes of a client through a [`FrameFilter`].
+/// The reader from which h2 gets a client's bytes. It passes them through a [`FrameFilter`], delivers the frames in batches, and
+/// throttles an unauthenticated connection.
 pub(super) struct Reader<R> {
     inner: R,
     inflow: Arc<Inflow>,
     frames: FrameFilter,
-    /// Filtered bytes, of which h2 has read the first `delivered`.
+    /// The filter's output for h2. h2 has already read its first `delivered` bytes.
     output: Vec<u8>,
     delivered: usize,
     /// The yield or pause that must end before h2 gets its next batch of frames.
@@ -110,7 +112,8 @@ struct Throttle {
 }
 
 impl<R: AsyncRead + Unpin> Reader<R> {
-    /// If `throttled_until` is given, the rate is limited until that token is cancelled.
+    /// Creates a reader of `inner` that counts the received bytes in `inflow`. If `throttled_until` is given, reading is
+    /// rate-limited until that token is cancelled.
     pub(super) fn new(inner: R, inflow: Arc<Inflow>, throttled_until: Option<CancellationToken>) -> Self {
         let throttle =
             throttled_until.map(|authenticated| Throttle { authenticated, read_bytes: 0, pause: None });

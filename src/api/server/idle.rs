@@ -18,7 +18,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::io::{InspectReader, InspectWriter};
 use tokio_util::sync::CancellationToken;
 
-/// The timer for the request heads of one connection. hyper's HTTP/1 server uses its timer for nothing else.
+/// The timer that hyper uses to time out the arrival of request headers on one connection. It does not run while an
+/// authenticated connection is idle. hyper's HTTP/1 server uses its timer for nothing else.
 #[derive(Clone)]
 pub(super) struct HeadTimer(Arc<State>);
 
@@ -29,12 +30,14 @@ struct State {
 }
 
 impl HeadTimer {
-    /// The connection may idle once `authenticated` is cancelled.
+    /// Creates the timer for a new connection. Once the token `authenticated` is cancelled, the connection's idle time no longer
+    /// counts toward the timeout.
     pub(super) fn new(authenticated: CancellationToken) -> Self {
         Self(Arc::new(State { authenticated, is_receiving: AtomicBool::new(true) }))
     }
 
-    /// Joins the halves of the connection into the stream that hyper must use with this timer.
+    /// Joins `read` and `write` into one stream that reports each read and write to this timer. hyper must use that stream, so
+    /// that the timer knows when the connection is idle.
     pub(super) fn observe<R: AsyncRead, W: AsyncWrite>(
         &self,
         read: R,

@@ -1,5 +1,5 @@
-//! Counts the bytes that an HTTP/2 connection receives. Clients send their request bodies in turns, so the count distinguishes a
-//! body that waits for its turn from a body that has stalled.
+//! Counts the bytes that an HTTP/2 connection receives. A connection's request bodies share it, so one body may get no data
+//! while others do. While the count keeps growing, that body may be waiting for its turn rather than stalled.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -11,7 +11,7 @@ use tokio::time::Instant;
 #[derive(Debug, Default)]
 pub(crate) struct Inflow {
     bytes: AtomicU64,
-    /// The value that `bytes` had when the newest of the completely received request bodies began.
+    /// The value of `bytes` at the start of a request body: the one that began last, among those that have arrived completely.
     last_complete_start: AtomicU64,
     paused_until: Mutex<Option<Instant>>,
 }
@@ -22,7 +22,8 @@ impl Inflow {
         *self.paused_until.lock().unwrap_or_else(PoisonError::into_inner) = Some(end);
     }
 
-    /// Clears the pause that `pause_until` has requested, and returns its end unless that has passed.
+    /// Clears the pause that `pause_until` has requested, and returns its end time. Returns `None` if no pause was requested or
+    /// its end has passed.
     pub(crate) fn take_pause(&self) -> Option<Instant> {
         self.paused_until
             .lock()
@@ -39,12 +40,12 @@ impl Inflow {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Notes the end of a body that began when the connection had received `start` bytes.
+    /// Records that a request body has arrived completely. `start` is the connection's byte count when that body began.
     pub(crate) fn note_complete(&self, start: u64) {
         self.last_complete_start.fetch_max(start, Ordering::Relaxed);
     }
 
-    /// Whether a request body has arrived completely that began after the connection had received `start` bytes.
+    /// Whether some request body both began after the connection's byte count was `start`, and has arrived completely.
     pub(crate) fn has_completed_body_after(&self, start: u64) -> bool {
         self.last_complete_start.load(Ordering::Relaxed) > start
     }

@@ -1,11 +1,11 @@
-//! Remembers the addresses from which clients have authenticated. These known addresses may keep spare connections, which idle
-//! without authenticating.
+//! Remembers the addresses from which clients have authenticated. Such a known address may keep spare connections, which stay
+//! open and idle without authenticating.
 //!
 //! Spare connections are needed because etcd's Go client connects to every endpoint, and may never send a request on some of
 //! those connections. Thousands of such clients can share the address of a NAT.
 //!
 //! # Invariants
-//! A known address only gets more connections and earlier logins. It never authorizes a request.
+//! Being known only lets an address open more connections and have its logins served sooner. It never authorizes a request.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,10 +14,11 @@ use std::time::{Duration, Instant};
 use aspen_access::connection_limit::{ConnectionLimit, Slot, Source};
 use aspen_access::open_files::HTTP_CONNECTIONS_MAX_COUNT;
 
-/// The most addresses that are remembered. It equals the highest connection limit, and they take about 4 MiB.
+/// Maximum number of client addresses that are remembered. It equals the highest possible connection limit. This many addresses
+/// take about 4 MiB.
 const KNOWN_SOURCES_MAX_COUNT: usize = HTTP_CONNECTIONS_MAX_COUNT;
 
-/// Time for which an address stays known after a connection from it has authenticated: the life of a login token.
+/// How long an address is remembered after a client has authenticated from it. It equals the lifetime of a login token.
 const KNOWN_SOURCE_TTL_MS: u64 = 24 * 60 * 60 * 1_000;
 
 #[derive(Debug)]
@@ -26,7 +27,7 @@ pub(super) struct KnownSources {
     spares: ConnectionLimit,
 }
 
-/// The address of a connection from another machine.
+/// The address of a client on another machine, with a handle to the table of addresses from which clients have authenticated.
 #[derive(Debug)]
 pub(crate) struct Origin {
     pub(crate) source: Source,
@@ -49,19 +50,22 @@ impl Origin {
 
     pub(super) fn note_authenticated(&self) {
         let mut sources = self.known.authenticated_at.lock().unwrap_or_else(PoisonError::into_inner);
-        // A full table is emptied. That closes no connection, and an address is known again once a client authenticates from it.
+        // If the table is full, empty it. That closes no connection, and an address is added again when a client next
+        // authenticates from it.
         if sources.len() == KNOWN_SOURCES_MAX_COUNT {
             sources.clear();
         }
         sources.insert(self.source, Instant::now());
     }
 
-    /// Takes a slot in which an unauthenticated connection may idle, if a client has authenticated from this address and one is left.
+    /// Takes a slot that lets an unauthenticated connection stay open while idle. Returns `None` if no client has recently
+    /// authenticated from this address, or if no such slot is free.
     pub(super) fn take_spare(&self) -> Option<Slot> {
         if self.is_known() { self.known.spares.take(self.source) } else { None }
     }
 
-    /// Moves an unauthenticated connection to a slot in which it may idle, unless it has one. Returns false if it gets none.
+    /// Tries to let an unauthenticated connection stay open while idle, by replacing its `slot` with a spare slot from
+    /// `take_spare`. Returns whether the connection now has a spare slot, which it may already have had.
     pub(super) fn try_make_spare(&self, slot: &mut Slot) -> bool {
         if !self.known.spares.contains(slot) {
             let Some(spare) = self.take_spare() else { return false };

@@ -17,7 +17,7 @@ pub enum ClientListener {
     Unix(SocketFile),
 }
 
-/// A new connection, by the kind of its listener.
+/// A newly accepted connection. The variant says which kind of listener accepted it.
 pub(super) enum Accepted {
     Tcp(TcpStream),
     PlainTcp(TcpStream),
@@ -25,8 +25,8 @@ pub(super) enum Accepted {
 }
 
 impl ClientListener {
-    /// Accepts connections endlessly. Each comes with the address whose connection limits apply to it: the client's address, or
-    /// the loopback address for a Unix socket.
+    /// Returns an endless stream of accepted connections. Each comes with the address under which the connection limits count
+    /// it: the client's address, or the loopback address for a Unix socket.
     pub(super) fn incoming(self) -> BoxStream<'static, io::Result<(Accepted, SocketAddr)>> {
         let this_machine = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         stream::unfold(self, move |mut listener| async move {

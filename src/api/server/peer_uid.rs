@@ -5,7 +5,7 @@
 //!
 //! * If a process has closed its socket, the table shows root as the owner, and no inode. Such rows are ignored.
 //! * Another process can take an address and port once a connection is gone. So the table must also show the node's own socket,
-//! which is identified by its inode, as still connected.
+//!   which is identified by its inode, as still connected.
 //! * Both sockets must appear in two consecutive reads, because the table changes while it is read.
 //!
 //! # Invariants
@@ -18,27 +18,27 @@ use std::{fs, io};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::OnceCell;
 
-/// How often the system's table of sockets is read to learn who sent a request. Two reads must agree. A read
-/// can miss a row if another row is removed meanwhile, which is rare.
+/// Maximum number of times that the kernel's socket table is read to find a connection's Unix user. The lookup succeeds once two
+/// consecutive reads agree. Rarely, a read misses a row because another row is removed meanwhile.
 const HTTP_CALLER_LOOKUPS_MAX_COUNT: usize = 10;
 
 /// The socket tables of the node's network namespace. An IPv6 socket may connect to an IPv4 address, so both are read.
 const TABLES: [&str; 2] = ["/proc/self/net/tcp", "/proc/self/net/tcp6"];
 
-/// The state of a connected socket, as the table writes it.
+/// The value of the state column for a connected socket in the kernel's socket table.
 const ESTABLISHED: &str = "01";
 
 /// The user id that the kernel shows for users unknown in the node's container.
 const UNKNOWN_USER: u32 = 65_534;
 
-/// The user who has the other end of a connection open. It is looked up when it is first asked for.
+/// The Unix user who owns the client's end of a connection. For TCP, the user is looked up on first use and then cached.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SocketOwner {
     pub(crate) user: Arc<OnceCell<u32>>,
     pub(crate) ends: Option<Ends>,
 }
 
-/// The two ends of a connection that was accepted.
+/// The addresses of both ends of an accepted TCP connection, and the inode of the node's own socket.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ends {
     own: (IpAddr, u16),
@@ -46,7 +46,7 @@ pub(crate) struct Ends {
     pub(crate) other: (IpAddr, u16),
 }
 
-/// A connected socket and its user.
+/// One row of the kernel's socket table: a connected TCP socket and the Unix user who owns it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Socket {
     local: (IpAddr, u16),
@@ -92,7 +92,7 @@ impl SocketOwner {
     }
 }
 
-/// Whether a user may administer the node: the one who runs it, and root.
+/// Whether the Unix user with this ID may administer the node. Only root and the user who runs the node may.
 pub(crate) fn is_operator(user: u32) -> bool {
     user == 0 || (user != UNKNOWN_USER && user == rustix::process::geteuid().as_raw())
 }
@@ -119,7 +119,8 @@ impl Ends {
         Err(io::Error::new(io::ErrorKind::NotFound, "the connection is not in the kernel's socket table"))
     }
 
-    /// The socket at the other end, if the connection is open.
+    /// Finds the client's socket among `sockets`. Returns `None` unless the node's own socket is listed too, which proves that
+    /// the connection is still open.
     fn other_end(self, sockets: &[Socket]) -> Option<Socket> {
         let is_open = sockets.iter().any(|socket| {
             (socket.local, socket.remote, socket.inode) == (self.own, self.other, self.own_inode)
@@ -148,7 +149,8 @@ impl Socket {
     }
 }
 
-/// Parses an address, which is printed as 32-bit numbers in this machine's byte order.
+/// Parses an `IP:PORT` field of the kernel's socket table. Both parts are hexadecimal, and the IP address is printed as 32-bit
+/// numbers in this machine's byte order.
 fn address(text: &str) -> Option<(IpAddr, u16)> {
     let (ip, port) = text.split_once(':')?;
     let port = u16::from_str_radix(port, 16).ok()?;

@@ -36,18 +36,18 @@ const HANDSHAKE: u8 = 0x16;
 
 const PLAIN_REFUSAL: &str = r#"{"error":{"code":"tls_required","message":"this node requires TLS, but the request is plain HTTP","action":"use an address that begins with https://"}}"#;
 
-/// The PEM files of a node.
+/// The paths of the PEM files with which the node serves TLS.
 #[derive(Clone, Debug)]
 pub struct TlsPaths {
-    /// Its certificate, followed by any intermediate ones.
+    /// The file with the node's certificate, followed by any intermediate certificates.
     pub certificate: PathBuf,
     /// The certificate's private key.
     pub key: PathBuf,
-    /// The CAs of clients. If this is set, every client must present a certificate.
+    /// The file with the CA certificates against which clients are verified. If this is set, every client must present a certificate.
     pub client_authorities: Option<PathBuf>,
 }
 
-/// Accepts TLS connections. Clones share it.
+/// Accepts TLS connections, and reloads the TLS files when they change. Clones share the loaded files.
 #[derive(Clone)]
 pub struct Tls(Arc<Inner>);
 
@@ -62,13 +62,14 @@ struct Loaded {
     verifier: Arc<dyn ClientCertVerifier>,
     /// The node's certificate, and then its CAs.
     chain: Vec<Summary>,
-    /// The expiries of the node's chain and of the clients' CAs, the earliest first.
+    /// When each certificate in the node's chain and each client CA expires, the earliest first.
     expiries: Vec<Expiry>,
-    /// The node's certificates and the clients' CAs, which are compared to detect changed files.
+    /// The node's certificates and the client CAs. A reload compares them with the newly read ones, to detect whether the files
+    /// have changed.
     certificates: Vec<CertificateDer<'static>>,
 }
 
-/// What is wrong with the files.
+/// A problem that was found when the TLS files were read again.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TlsProblem {
     /// A file cannot be read or parsed.
@@ -91,10 +92,10 @@ pub(crate) struct ClientCertificate {
 }
 
 impl Tls {
-    /// Reads the files. It blocks.
+    /// Reads the TLS files that `paths` names. This call blocks.
     ///
     /// # Errors
-    /// If one of them cannot be used.
+    /// If one of the files cannot be used.
     pub fn load(paths: TlsPaths) -> Result<Self, TlsFileError> {
         let in_force = watch::Sender::new(Loaded::read(&paths)?);
         Ok(Self(Arc::new(Inner { paths, in_force, clients: Mutex::default() })))
@@ -109,16 +110,16 @@ impl Tls {
         in_force.expiries.iter().filter(|expiry| expiry.is_due()).cloned().chain(clients).collect()
     }
 
-    /// Reads the TLS files now, and starts using them if they have changed. It blocks.
+    /// Reads the TLS files now, and starts using them if they have changed. This call blocks.
     ///
     /// # Errors
-    /// If a certificate of the new chain has expired or is not valid yet, so that the previous files stay in use, including the
-    /// CAs of clients.
+    /// If the new chain is rejected because one of its certificates has expired or is not valid yet. All previous files then
+    /// stay in use, including the client CAs.
     pub fn reload(&self) -> Result<(), TlsProblem> {
         match self.refresh() {
             Err(problem @ TlsProblem::Kept(_)) => Err(problem),
-            // These two problems do not fail a reload. Unusable files may be replaced by other files that the new settings name.
-            // An expired certificate that is in use would not prevent the node from starting either.
+            // These two problems do not fail a reload of the settings. `Unusable` does not, because the new settings may name
+            // other files. `InForce` does not, because an expired certificate would not prevent the node from starting either.
             Ok(()) | Err(TlsProblem::Unusable(_) | TlsProblem::InForce(_)) => Ok(()),
         }
     }
@@ -165,9 +166,9 @@ impl Tls {
             let Summary { subject, validity: Validity { not_before, not_after }, .. } = &new.chain[position];
             format!("the certificate '{subject}' in {path} has expired or is not valid yet: it is valid from {not_before} to {not_after}")
         });
-        // If the chain in use is invalid too, an invalid new chain may replace it, unless the new chain's first invalid
-        // certificate is closer to the leaf. Both chains may end in an expired CA that clients do not need, and that CA must not
-        // prevent a renewal.
+        // Reject an invalid new chain only if it is worse than the chain in use. It is worse if the chain in use is valid, or if
+        // its first invalid certificate is closer to the leaf. Both chains may end in an expired CA that clients do not need,
+        // and that CA must not prevent a renewal.
         let is_worse = in_force.borrow().first_invalid().is_none_or(|old| first_invalid < Some(old));
         if let Some(invalid) = invalid.as_ref().filter(|_| is_worse) {
             return Err(TlsProblem::Kept(invalid.clone()));
@@ -181,7 +182,8 @@ impl Tls {
         invalid.map_or(Ok(()), |invalid| Err(TlsProblem::InForce(invalid)))
     }
 
-    /// Does the handshake. The caller limits its time.
+    /// Performs the TLS handshake, and returns the stream and the client's certificate, if any. A client that sends plain HTTP
+    /// gets an HTTP error response. The caller must apply a timeout.
     pub(crate) async fn accept(
         &self,
         mut stream: TcpStream,
@@ -206,8 +208,8 @@ impl Tls {
         Ok((stream, certificate))
     }
 
-    /// Waits until a client's certificate has expired or the current CAs no longer accept it, and returns the reason. Until then, its
-    /// periodic checks let [`Self::expiring`] report that certificate.
+    /// Waits until a client's certificate has expired or the current CAs no longer accept it, and returns the reason. Each
+    /// periodic check also records the certificate if it expires soon, so that [`Self::expiring`] can report it.
     pub(crate) async fn withdrawn(&self, certificate: &ClientCertificate) -> io::Error {
         let mut in_force = self.0.in_force.subscribe();
         let interval = Duration::from_millis(CLIENT_CHECK_INTERVAL_MS);
@@ -226,8 +228,8 @@ impl Tls {
         ClientCertificate { name, chain }: &ClientCertificate,
     ) -> Result<(), rustls::Error> {
         verifier.verify_client_cert(&chain[0], &chain[1..], UnixTime::now())?;
-        // Ignore certificates that have expired or are not valid yet. The verifier has accepted the chain, so the client does
-        // not depend on them.
+        // Record the earliest expiry in the client's chain. Ignore certificates that have expired or are not valid yet: the
+        // verifier has accepted the chain, so the client does not depend on them.
         let valid = chain
             .iter()
             .filter_map(|shown| Summary::of(shown).ok())
@@ -239,7 +241,8 @@ impl Tls {
     }
 }
 
-/// Unwraps the verifier's own error, which rustls would print with `Debug`.
+/// If `error` wraps an error from Aspen's certificate verifier, returns that inner error. rustls would print it in `Debug`
+/// format, which is hard to read.
 fn readable(error: io::Error) -> io::Error {
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(rustls::Error::InvalidCertificate(CertificateError::Other(own))) => {
@@ -294,7 +297,7 @@ impl Loaded {
         Ok(Self { acceptor: Arc::new(config).into(), verifier, chain: summaries, expiries, certificates })
     }
 
-    /// The position in the chain of the first certificate that is outside its dates.
+    /// Returns the index of the first certificate in the chain that has expired or is not valid yet.
     fn first_invalid(&self) -> Option<usize> {
         self.chain.iter().position(|certificate| !certificate.validity.is_valid())
     }

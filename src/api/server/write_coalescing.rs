@@ -12,16 +12,17 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// The payload of a full frame, unless the client takes larger ones.
+/// The payload size of a full HTTP/2 frame, unless the client has allowed larger frames.
 const FRAME_BYTES: usize = 16 * 1024;
 
 /// The most bytes that are joined into one write. A connection holds this memory only while it sends.
 const JOINED_MAX_BYTES: usize = 128 * 1024;
 
-/// A stream that buffers short writes, and yields to other tasks before it sends them, so that they can add their responses.
+/// A stream that combines short writes in a buffer. Before it sends the buffer, it yields to other tasks, so that they can add
+/// their responses.
 ///
-/// A flush right after a buffered write may return without sending. It then wakes the task, and h2 flushes again in its next poll. Frames
-/// of the maximum size may stay buffered for several polls, and shorter ones only until the next.
+/// A flush right after a buffered write may return without sending. It then wakes the task, and h2 flushes again in its next
+/// poll. Full-size frames may stay buffered for several polls, and shorter frames only until the next poll.
 pub(crate) struct CoalescingStream<T> {
     stream: T,
     /// Whether the task has let other tasks run since the last flush.
@@ -52,7 +53,8 @@ impl<T> CoalescingStream<T> {
         }
     }
 
-    /// Yields once before each flush. A task that wakes itself runs after all tasks that are ready.
+    /// Yields to other tasks, unless this task has already done so since the last flush. It yields by waking itself, which makes
+    /// it run after all tasks that are ready.
     fn poll_turn(&mut self, context: &Context<'_>) -> Poll<()> {
         if self.has_yielded {
             return Poll::Ready(());
@@ -103,7 +105,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for CoalescingStream<T> {
             ready!(self.poll_write_joined(context))?;
         }
         if bytes < self.joined_max_bytes / 2 || !self.joined.is_empty() {
-            // More frames are likely to follow a full one.
+            // More frames are likely to follow a full-size frame, so reserve the largest buffer for one.
             let expected = if bytes >= FRAME_BYTES { self.joined_max_bytes } else { self.last_joined_bytes };
             let room = bytes.max(expected.saturating_sub(self.joined.len()));
             self.joined.reserve(room);

@@ -1,4 +1,4 @@
-//! Closes a connection whose client reads nothing.
+//! Closes a connection whose client has stopped reading its reply.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -13,10 +13,11 @@ use tokio_io_timeout::TimeoutWriter;
 
 use super::connection::Connection;
 
-/// Time in which the client must take some more of a reply.
+/// How long a write may stay blocked because the client is not reading. After that, the connection is closed.
 const HTTP_WRITE_TIMEOUT_MS: u64 = 10_000;
 
-/// A writer whose timeout is longer once its connection carries a backup. A backup is sent from a file, so its pause holds no memory.
+/// A writer that fails if the client reads nothing for too long. The timeout is longer once the connection carries a backup,
+/// because a backup is sent from a file, so a paused download holds no memory.
 pub(super) struct WriteTimeout<W> {
     writer: Pin<Box<TimeoutWriter<W>>>,
     connection: Arc<Connection>,
@@ -31,7 +32,7 @@ impl<W: AsyncWrite> WriteTimeout<W> {
         let has_backup = self.connection.has_backup.load(Ordering::Relaxed);
         let timeout_ms = if has_backup { limits::BACKUP_PIECE_TIMEOUT_MS } else { HTTP_WRITE_TIMEOUT_MS };
         let timeout = Some(Duration::from_millis(timeout_ms));
-        // Setting a timeout also restarts it.
+        // Set the timeout only if it has changed, because setting it also restarts it.
         if self.writer.timeout() != timeout {
             self.writer.as_mut().set_timeout_pinned(timeout);
         }

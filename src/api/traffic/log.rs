@@ -1,6 +1,7 @@
-//! Logs requests of one kind at a limited rate.
+//! A rate-limited log for one kind of request, such as slow or denied requests.
 //!
-//! The lines have the level info. As warnings, they would let any client displace the node's problems from a support bundle.
+//! The lines are logged at the info level. If they were warnings, any client could push the node's real problems out of a
+//! support bundle.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -13,10 +14,10 @@ use super::origin::{Address, Origin};
 /// The length of the time window in which the number of logged lines is limited.
 const WINDOW_MS: u64 = 10_000;
 
-/// Lines in a window, which is far below the rate at which journald drops a service's lines.
+/// Maximum number of lines that are logged in each `WINDOW_MS`. It is far below the rate at which journald drops a service's lines.
 const LINES_MAX_COUNT: usize = 20;
 
-/// Lines in a window about one address, so that one client does not hide the others.
+/// Maximum number of lines about one client address in each `WINDOW_MS`, so that one client cannot crowd out the others.
 const LINES_OF_ADDRESS_MAX_COUNT: usize = 5;
 
 #[derive(Debug, Default)]
@@ -45,7 +46,7 @@ impl RequestLog {
     #[cold]
     pub(super) fn write(&self, message: &str, line: &Line<'_>) {
         let Some(omitted) = lock_anyway(&self.0).admit(line.origin.address) else { return };
-        // The size would reveal the length of a password.
+        // Omit the request's size for authentication routes, because it would reveal the length of a password.
         let may_have_password = line.route.is_some_and(|route| route.to_lowercase().contains("auth/"));
         tracing::info!(
             client = line.origin.client(),
@@ -64,7 +65,8 @@ impl RequestLog {
 }
 
 impl Window {
-    /// If a line may be written, returns how many were omitted since the last one.
+    /// Applies the rate limits to a line about `address`. Returns `None` if the line must be omitted. Otherwise returns how many
+    /// lines were omitted since the last one that was logged.
     fn admit(&mut self, address: Address) -> Option<u64> {
         if self.began.is_none_or(|began| began.elapsed() >= Duration::from_millis(WINDOW_MS)) {
             self.began = Some(Instant::now());

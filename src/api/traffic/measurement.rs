@@ -1,8 +1,8 @@
-//! Accumulates the load that one measurement sees on one node.
+//! Accumulates one node's client load during one `aspen top` measurement.
 //!
-//! Counting a request takes one lookup in a hash table, which has a row for each connection and group of keys (keys that share
-//! their next path segment). When the table is full, its rows are moved into the ranking of the heaviest clients, prefixes and
-//! connections.
+//! Counting a request takes one lookup in a hash table. The table has a row for each pair of a connection and a key group. A key
+//! group is the keys that share their next path segment after the measured prefix. When the table is full, its rows are moved
+//! into the ranking of the heaviest clients, prefixes and connections.
 
 use std::collections::HashMap;
 
@@ -16,9 +16,10 @@ const RECENT_MAX_COUNT: usize = 2_048;
 
 #[derive(Debug)]
 pub(super) struct Measurement {
-    /// SipHash would be the largest cost of counting. Collisions can do little harm in a small table with a random seed.
+    /// The load that is not in the ranking yet, by connection and key group. It uses foldhash, because the default SipHash would
+    /// be the largest cost of counting. Collisions can do little harm in a small table with a random seed.
     recent: HashMap<Vec<u8>, TopRowForm, foldhash::fast::RandomState>,
-    /// The buffer for a key of `recent`.
+    /// A reusable buffer in which `count` builds its lookup key for `recent`.
     id: Vec<u8>,
     ranking: Ranking,
 }

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-/// Bytes of a user's name that are kept, so that rows and log lines stay short.
+/// A user name is truncated to this length, so that the rows of `aspen top` and log lines stay short.
 const USER_MAX_BYTES: usize = 128;
 
 #[derive(Debug)]
@@ -42,7 +42,7 @@ impl Origin {
         (!self.user.is_empty()).then(|| String::from_utf8_lossy(&self.user).into_owned())
     }
 
-    /// The address with its port.
+    /// Formats the client's address for the log, with its port if it has one.
     pub(super) fn client(&self) -> String {
         match (self.address, self.port) {
             (Address::Ip(ip), Some(port)) => SocketAddr::new(ip, port).to_string(),

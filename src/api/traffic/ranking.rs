@@ -1,8 +1,8 @@
 //! Keeps the clients, key prefixes and connections that cause the most load.
 //!
 //! # Invariants
-//! The total load is exact. A row never overstates its load. It understates its load only if the row was dropped at some time,
-//! because it was not among the heaviest then.
+//! The total load is exact. A row never overstates its load. A row can understate its load, but only if it was dropped earlier
+//! for not being among the heaviest.
 
 use std::cmp::{Ordering, Reverse};
 
@@ -12,8 +12,8 @@ use aspen_model::json::{KeyName, LoadForm, TopReplyForm, TopRowForm};
 /// The most rows in each of the lists of clients, prefixes and connections. All three must fit in one message between members.
 const ROWS_MAX_COUNT: usize = 200;
 
-/// The load that each request, error or watch adds to a row's rank, expressed in bytes. It lets a client with many small
-/// requests rank high too.
+/// Rows are ranked by their bytes, and each request, error or watch counts as this many extra bytes. So a client with many small
+/// requests can rank high too.
 const REQUEST_WEIGHT_BYTES: u128 = 1_024;
 
 #[derive(Debug)]

@@ -1,4 +1,5 @@
-//! What is known of one request, from its arrival to the end of its response.
+//! Collects facts about one request, from its arrival to the end of its response, for load measurements and for the logs of slow
+//! and denied requests.
 //!
 //! The functions that every request calls are not inlined, so that a profile shows what they cost.
 
@@ -22,7 +23,7 @@ use super::{OpenWatch, Traffic, lock_anyway};
 use crate::deadline::Deadline;
 use crate::refusal::Refusal;
 
-/// Time from which a request is logged as slow. A write between continents takes less.
+/// A request that takes at least this long is logged as slow. Even a write between continents takes less.
 const SLOW_MS: u64 = 500;
 
 #[derive(Debug)]
@@ -38,10 +39,10 @@ pub(crate) struct Trace {
 #[derive(Debug)]
 pub(super) struct Facts {
     pub(super) origin: Origin,
-    /// The request's key or, for a stream of watches, the prefix that their keys share. It is a copy, because a slice of the
-    /// request's buffer would keep the value in memory too.
+    /// The request's key or, for a stream of watches, the prefix that their keys share. It is a copy, because a slice would keep
+    /// the request's whole buffer in memory, including the value.
     key: Option<KeyName>,
-    /// The key of the last check of permissions that has failed.
+    /// The key for which a permission check last failed.
     denied_key: Option<KeyName>,
     request_bytes: u64,
     response_bytes: Option<u64>,
@@ -49,16 +50,17 @@ pub(super) struct Facts {
     is_stream: bool,
 }
 
-/// A request that has no response yet. Dropping it counts and logs the request, so that also happens if the client gives up.
+/// A guard for a request in progress. Dropping it counts the request, and logs it if it was slow or denied. So a request is
+/// counted even if its client gives up before the response.
 pub(crate) struct Pending<'a> {
     trace: &'a Arc<Trace>,
     route: Option<&'a str>,
     should_be_fast: bool,
-    /// The status, and the time that the request took.
+    /// The response's HTTP status, and the time that the request took. It is `None` until there is a response.
     outcome: Option<(u16, Duration)>,
 }
 
-/// A lease renewal in a stream. It is logged when it is dropped, if it was slow or has failed.
+/// A guard for one lease renewal in a keep-alive stream. Dropping it logs the renewal if that was slow or has failed.
 pub(crate) struct Renewal<'a> {
     trace: &'a Trace,
     lease: i64,
@@ -123,7 +125,7 @@ impl Trace {
         self.facts().request_bytes = bytes as u64;
     }
 
-    /// Notes the length of a response whose body does not declare it.
+    /// Records the response's length, for a response whose body does not report its own size.
     #[inline(never)]
     pub(crate) fn note_response_bytes(&self, bytes: usize) {
         self.facts().response_bytes = Some(bytes as u64);
@@ -153,7 +155,8 @@ impl Trace {
         self.count(&facts, load);
     }
 
-    /// Counts and logs the refusal of a message in a stream, if it is a denial.
+    /// Counts and logs a refused message in a stream, if it was refused for lack of valid credentials or permission. Ignores
+    /// other refusals.
     pub(crate) fn count_denial(&self, refusal: &Refusal) {
         if is_denial(refusal) {
             let facts = self.facts();
@@ -182,7 +185,7 @@ impl Trace {
         self.traffic.count(&facts.origin, facts.key.as_ref().map(|key| &key.bytes[..]), load);
     }
 
-    /// A body that is counted while it is sent.
+    /// Wraps a response body, so that its bytes are added to the load measurements as they are sent.
     fn counted(self: Arc<Self>, body: Body) -> Body {
         Body::new(body.map_frame(move |frame| {
             let mut load = LoadForm::default();

@@ -1,7 +1,7 @@
-//! Sizes a window of writes by their latency, as delay-based congestion control does.
+//! Adapts the write window (the limit on write bytes in flight) to the latency of writes, as delay-based congestion control does.
 //!
-//! The base latency is that of a write without a queue ahead of it. The window grows while writes take less than about
-//! twice as long, and shrinks while they take more. That keeps the slowest link or disk busy, and its queue short.
+//! The base latency is the latency of a write with no queue ahead of it. The window grows while writes take less than about
+//! twice the base latency, and shrinks while they take more. That keeps the slowest link or disk busy, and its queue short.
 
 use std::time::Duration;
 
@@ -9,33 +9,37 @@ use aspen_model::limits;
 use aspen_raft::forward::SMALL_WRITE_MAX_BYTES;
 use tokio::time::Instant;
 
-/// The initial and smallest window. It holds thousands of typical writes, and takes 0.4 s at 10 Mbit/s.
+/// The initial and smallest limit on write bytes in flight. It holds thousands of typical writes, and takes 0.4 s to send at 10
+/// Mbit/s.
 pub(super) const WRITE_WINDOW_MIN_BYTES: usize = 512 * 1024;
 
-/// The largest window, which fills 1 Gbit/s at a latency of a quarter of a second.
+/// The largest limit on write bytes in flight. It is enough to saturate 1 Gbit/s at a latency of 250 ms.
 const WRITE_WINDOW_MAX_BYTES: usize = 32 * 1024 * 1024;
 
-/// The lower limit of the queueing delay that is allowed for small writes, on top of the base latency. With less, a LAN would
-/// have too few writes in each batch to share the cost of an fsync.
+/// Small writes may always take at least this much longer than the base latency before the window shrinks. With less, batches on
+/// a LAN would have too few writes to share the cost of an fsync.
 const SMALL_DELAY_MIN: Duration = Duration::from_millis(20);
 
-/// The lower limit of the queueing delay that is allowed for large writes. Each takes milliseconds of CPU time, so with the 20
-/// ms of small writes a batch would have only about three of them.
+/// Large writes may always take at least this much longer than the base latency before the window shrinks. Each takes
+/// milliseconds of CPU time, so the 20 ms of small writes would allow only about three per batch.
 const LARGE_DELAY_MIN: Duration = Duration::from_millis(60);
 
-/// The upper limit of the allowed queueing delay. On a slow link, latency is mostly transfer time, which more writes cannot overlap.
+/// The most that a write's latency may exceed the base latency before the window shrinks. On a slow link, latency is mostly
+/// transfer time, so more concurrent writes would not raise throughput.
 const QUEUE_DELAY_MAX: Duration = Duration::from_millis(250);
 
-/// The latency above which the window always shrinks, even if other members' queued writes have raised the base latency that far.
+/// Upper limit of the target latency: a slower write always shrinks the window. This holds even if other members' queued writes
+/// have raised the base latency this high.
 const TARGET_MAX: Duration = Duration::from_millis(limits::REQUEST_TIMEOUT_MS / 4);
 
-/// Time after which an unused window returns to its initial size, because the leader or the link may have changed.
+/// If the window stays less than half full for this long, it returns to its initial size, because the leader or the link may
+/// have changed.
 const UNUSED_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The size and the latency of a write that has ended, by which the window is resized.
+/// The size and latency of one finished write, used to resize the window.
 pub(super) struct Sample {
     pub(super) bytes: usize,
-    /// The bytes in flight when it began, including its own.
+    /// The bytes of all writes that were in flight when this write began, including its own.
     pub(super) in_flight_bytes: usize,
     pub(super) began: Instant,
     pub(super) took: Duration,
@@ -44,7 +48,7 @@ pub(super) struct Sample {
 pub(super) struct Sizing {
     pub(super) window_bytes: usize,
     base_latency: Duration,
-    /// The end of the last write that began with at least half of the window in flight.
+    /// When the window was last well used: the end time of the last write that began with the window at least half full.
     used_at: Instant,
 }
 
@@ -59,9 +63,8 @@ impl Sizing {
         }
     }
 
-    /// Resizes the window after a write has ended. The bytes that this write took in the window are multiplied by the target
-    /// latency divided by the measured latency. That factor is kept between 0.5 and 2, so a full window of writes at most halves
-    /// or doubles the window.
+    /// Resizes the window after a write has ended, by `bytes * (factor - 1)`. The factor is the target latency divided by the
+    /// measured latency, clamped to between 0.5 and 2. So a full window of writes at most halves or doubles the window.
     pub(super) fn note(&mut self, Sample { bytes, in_flight_bytes, began, took }: Sample) {
         let had_no_queue = in_flight_bytes <= bytes.max(WRITE_WINDOW_MIN_BYTES);
         if had_no_queue || took < self.base_latency {

@@ -11,8 +11,8 @@ use super::salt::digest;
 /// Maximum number of names that one finding lists. For the rest, it gives only their number.
 const NAMES_MAX_COUNT: usize = 5;
 
-/// Returns a digest and a label for each declared user and role, and for the setting `auth_enabled`. No digest depends on a
-/// password, and the digests must stay stable.
+/// Returns a digest and a display label for each declared user and role, and for `auth_enabled` if it is on. Members compare the
+/// digests to detect differing settings, so the digests must stay stable. No digest depends on a password.
 pub(super) fn entries(declared: &Declared) -> Vec<(u32, String)> {
     let entry = |content: Value, label: String| (digest(content.to_string().as_bytes()), label);
     let users = declared.users.iter().map(|(name, user)| {
@@ -26,8 +26,8 @@ pub(super) fn entries(declared: &Declared) -> Vec<(u32, String)> {
     auth.into_iter().chain(users).chain(roles).collect()
 }
 
-/// The digest that marks a user as declared in a member's report. It depends only on the user's name, not on its roles, and must
-/// stay stable.
+/// Returns the digest that a member puts in its report to show that it declares the user `name`. It depends only on the name,
+/// not on the user's roles, and must stay stable.
 pub(super) fn user_entry(name: &str) -> u32 {
     digest(json!(["user", name]).to_string().as_bytes())
 }

@@ -16,7 +16,7 @@ const FILE_NAME: &str = "declared-users.json";
 /// What this node knows of another member's declared users, and whether that member answers.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Other {
-    /// Whether it has answered the last poll.
+    /// Whether the member answered the last poll.
     pub(super) answers: bool,
     /// The member's last report, or `None` if it declares no users or roles. A member that has never answered gets an empty report.
     pub(super) report: Option<UsersReport>,
@@ -42,7 +42,8 @@ impl Members {
         &self.others
     }
 
-    /// Notes a poll of all members, and returns whether anything has changed.
+    /// Updates the other members' reports from `views`, the result of polling all members. Returns whether anything has changed,
+    /// and if so saves the reports to disk.
     pub(super) async fn note(&mut self, own: NodeId, views: Vec<NodeView>) -> bool {
         let other = |view: NodeView| {
             let answer = view.report.map(|report| report.vitals?.declaration?.users);

@@ -14,7 +14,8 @@ use tonic::Status;
 use super::salt::Salt;
 use crate::auth::password;
 
-/// The most passwords that one round hashes, and the most that it verifies. One at a time, they take about a second.
+/// Maximum number of passwords that one reconciliation round hashes, and also the maximum that it verifies. Hashing that many in
+/// sequence takes about a second.
 const ROUND_HASHES_MAX_COUNT: usize = 16;
 
 #[derive(Default)]
@@ -27,7 +28,7 @@ pub(super) struct Known {
     password: Password,
     /// The password hash that the cluster stores for the user. It is empty if there is none.
     stored: Bytes,
-    /// The round in which `password` or `stored` last changed.
+    /// The value of `Passwords::round` when `password` or `stored` last changed.
     changed_in: u64,
     /// Whether `password` matches `stored`, or `None` until that is verified.
     pub(super) matches: Option<bool>,
@@ -62,14 +63,16 @@ impl Passwords {
         }
     }
 
-    /// Selects the stored hashes that match their declared password (`Some(true)`), that do not (`Some(false)`), or that are not
-    /// verified yet (`None`). Returns a digest of each one's salt, which identifies the hash in reports.
+    /// Returns an ID for each stored password hash whose verification result equals `matches`. `Some(true)` selects hashes that
+    /// match their declared password, `Some(false)` those that do not, and `None` those not verified yet. The ID is a digest of
+    /// the hash's salt, as used in members' reports.
     pub(super) fn stamps(&self, matches: Option<bool>) -> BTreeSet<u32> {
         let with_result = self.by_user.values().filter(|known| known.matches == matches);
         with_result.filter_map(Known::stored_salt).map(Salt::stamp).collect()
     }
 
-    /// Hashes the passwords of some of these users. They are chosen at random, so that the members share the work.
+    /// Hashes the declared passwords of up to `ROUND_HASHES_MAX_COUNT` of `users`, and caches each result in `new_hash`. The
+    /// users are chosen at random, so that the members share the work.
     pub(super) async fn hash_some(
         &mut self,
         mut users: Vec<String>,
@@ -86,8 +89,8 @@ impl Passwords {
         Ok(())
     }
 
-    /// Verifies some declared passwords against their stored hashes. Those that changed most recently come first, so that they
-    /// do not wait behind all the passwords that a node must verify after it starts.
+    /// Checks up to `ROUND_HASHES_MAX_COUNT` unverified declared passwords against their stored hashes, and caches the results.
+    /// The most recently changed go first, so that they do not wait behind the backlog that a node has after it starts.
     pub(super) async fn verify_some(&mut self, version: ClusterVersion) -> Result<(), Status> {
         let mut due: Vec<_> = self.by_user.values_mut().filter(|known| known.matches.is_none()).collect();
         due.sort_by_key(|known| Reverse(known.changed_in));

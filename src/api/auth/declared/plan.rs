@@ -38,24 +38,24 @@ pub(super) struct Stored {
 pub(super) struct Plan {
     /// The changes of users and roles to write, in the order in which they must be applied.
     pub(super) changes: Vec<Change>,
-    /// Whether authentication is turned on after the changes.
+    /// Whether to turn authentication on after `changes` are written.
     pub(super) enables_auth: bool,
-    /// The users whose passwords need a hash first.
+    /// The users whose declared passwords must be hashed before they can be stored.
     pub(super) to_hash: Vec<String>,
     /// The users whose stored passwords cannot be replaced yet, grouped by the member that prevents it and by the reason.
     pub(super) waiting: BTreeMap<(NodeId, Objection), Vec<String>>,
-    /// The roles of declared users that are neither declared nor stored.
+    /// Roles that the settings give to a user, but that neither the settings declare nor the cluster stores.
     pub(super) missing_roles: BTreeSet<String>,
 }
 
-/// Why a member keeps a stored password from being replaced.
+/// Why another member prevents this node from replacing a user's stored password.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Objection {
-    /// The member declares the stored password.
+    /// That member's settings declare the password that is currently stored.
     Holds,
     /// The member does not answer, and may still declare the stored password.
     Down,
-    /// The member has not compared the stored password with its own yet.
+    /// The member has not yet compared the stored password with the one that it declares.
     Verifying,
 }
 
@@ -96,7 +96,7 @@ pub(super) fn plan(declared: &Declared, stored: &Stored, passwords: &Passwords, 
         }
     }
     let lacks_root = declared.skipped.contains_key(ROOT) && !stored.users.contains_key(ROOT);
-    // Turning authentication on makes the node ready, so all declared users must exist by then.
+    // The node reports itself ready once authentication is on, so turn it on only when all declared users will exist.
     plan.enables_auth = declared.enables_auth && !stored.is_enabled && plan.to_hash.is_empty() && !lacks_root;
     plan
 }
@@ -134,7 +134,9 @@ impl Plan {
         }
     }
 
-    /// Returns the new hash if the user's password can be stored now. If a member objects or the hash is missing, the plan records that.
+    /// Returns the new hash to store for the user `name`, if the stored password is known to differ from the declared one. If
+    /// another member objects, adds the user to `waiting` and returns `None`. If the hash is not computed yet, adds the user to
+    /// `to_hash` and returns `None`.
     fn hash_to_store(&mut self, name: &str, known: &Known, revision: u64, others: &Others) -> Option<String> {
         if known.matches != Some(false) {
             return None;

@@ -1,7 +1,9 @@
-//! The salt of a password's hash. It identifies the hash and the member that made it, and is independent of the password.
+//! The salt of a password hash. Members use it to identify the hash and the member that made it, because the salt does not
+//! depend on the password.
 //!
-//! The salt of a declared password is 12 random bytes, and then 4 bytes of the BLAKE3 hash of those and of the node ID.
-//! Members of different versions read it, so this layout and the salt's digest (`stamp`) must stay stable.
+//! A declared password's salt is 12 random bytes and a 4-byte tag. The tag is the start of a BLAKE3 hash over the random bytes
+//! and the node ID. Members of different versions read the salt, so this layout and the salt's digest (`stamp`) must stay
+//! stable.
 
 use aspen_model::NodeId;
 
@@ -26,7 +28,7 @@ impl Salt {
         self == self.marked(node_id)
     }
 
-    /// The number that identifies the hash in the members' reports.
+    /// Returns a digest of this salt. Members use it in their reports to identify the password hash that has this salt.
     pub(super) fn stamp(self) -> u32 {
         digest(&self.0)
     }

@@ -78,7 +78,7 @@ fn append_with_length(message: &[u8], to: &mut Vec<u8>) {
     to.extend_from_slice(message);
 }
 
-/// Encodes an object as a message.
+/// A serde visitor that encodes a JSON object as a protobuf message of the type `descriptor`.
 struct Object<'a> {
     descriptor: &'a MessageDescriptor,
     /// The number of list elements parsed so far in the outermost message, including its nested ones.
@@ -121,7 +121,8 @@ impl<'de> Visitor<'de> for Object<'_> {
     }
 }
 
-/// Encodes the value of a field: a list, a single value, or null.
+/// A serde visitor that encodes one field's JSON value as protobuf. The value may be a list, a single value, or null, which
+/// encodes nothing.
 struct Field<'a>(Element<'a>);
 
 impl<'de> DeserializeSeed<'de> for Field<'_> {
@@ -176,7 +177,7 @@ impl Element<'_> {
         encode_varint(bits, self.to);
     }
 
-    /// Encodes a number, unless the field cannot hold it.
+    /// Writes `number` as this field's varint. Fails if the field's type cannot hold the number, or if it is an unknown enum value.
     fn write_number<E: Error>(self, number: i128) -> Result<(), E> {
         let bits = match self.field.kind() {
             Kind::Int64 => i64::try_from(number).ok().map(i64::cast_unsigned),
@@ -209,7 +210,8 @@ impl<'de> DeserializeSeed<'de> for Element<'_> {
     }
 }
 
-/// Reads bytes, an enum's value or an integer, each of which has several forms.
+/// Encodes fields of bytes, enum and integer types, which each have several JSON forms. Bytes are base64 or a list of numbers.
+/// An enum value is a name or a number. An integer is a number or a string.
 impl<'de> Visitor<'de> for Element<'_> {
     type Value = ();
 
@@ -236,7 +238,7 @@ impl<'de> Visitor<'de> for Element<'_> {
         self.write_number(number)
     }
 
-    /// Takes bytes as a list of numbers.
+    /// Encodes a bytes field whose JSON value is a list of numbers, one per byte.
     fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<(), A::Error> {
         if self.field.kind() != Kind::Bytes {
             return Err(Error::invalid_type(Unexpected::Seq, &self));

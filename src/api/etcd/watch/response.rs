@@ -11,10 +11,12 @@ use crate::etcd::long_watch_response::{LongResponse, Size};
 use crate::etcd::outgoing::Outgoing;
 use crate::refusal::Refusal;
 
-/// Largest size of the events in a response that is encoded at once. Each watcher has its own copy of such a response.
+/// A watch response whose events take at most this many bytes is encoded into one buffer. Longer ones are encoded in chunks,
+/// because each watcher needs its own copy of the encoded bytes.
 const WHOLE_MAX_BYTES: usize = 64 * 1024;
 
-/// Largest size of a fragment with several events. It is etcd's default limit of a request, which clients can receive.
+/// Maximum size of the events in one fragment, unless a single event is larger. It equals etcd's default request size limit, so
+/// clients can receive it.
 const FRAGMENT_MAX_BYTES: usize = 1536 * 1024;
 
 impl From<WatchResponse> for Outgoing {
@@ -51,7 +53,8 @@ pub(super) fn fragments(head: &WatchResponse, events: Vec<Event>) -> Vec<WatchRe
     fragments
 }
 
-/// Makes one response of a large revision. The events are read twice, because a gRPC message begins with its length.
+/// Builds a single response with all events of a large revision, for a watch that does not accept fragments. The events are read
+/// twice, once to measure and once to send, because a gRPC message begins with its length.
 pub(super) async fn unfragmented(head: WatchResponse, chunks: Chunks) -> Result<LongResponse, ChunkError> {
     let mut measured = chunks.clone();
     let mut size = Size::default();

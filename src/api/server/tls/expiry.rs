@@ -1,8 +1,7 @@
 //! Tracks the certificates that are about to expire, for `aspen doctor` and the metrics.
 //!
 //! # Invariants
-//! The number of client names that are remembered, and the number that become labels of a metric, are both limited, however many
-//! clients connect.
+//! However many clients connect, only a limited number of client names are remembered, and only a limited number become metric labels.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -11,16 +10,18 @@ use x509_parser::time::ASN1Time;
 
 use super::summary::Summary;
 
-/// Remaining validity below which a certificate is reported, as by the alert `AspenCertificateExpiresSoon`.
+/// A certificate is reported once it expires in less than this time. The alert `AspenCertificateExpiresSoon` uses the same threshold.
 const NOTICE_S: i64 = 14 * 24 * 60 * 60;
 
-/// Pause between two checks of a connected client's certificate. Each one verifies a signature.
+/// Interval at which a connected client's certificate is verified again. Each check costs a signature verification.
 pub(super) const CLIENT_CHECK_INTERVAL_MS: u64 = 30_000;
 
-/// Time after its last check at which a client counts as gone. A connected one is checked again before that.
+/// A client counts as disconnected once its certificate has not been checked for this long. A connected client is checked more
+/// often than that.
 const CLIENT_GONE_AFTER_MS: u64 = 2 * CLIENT_CHECK_INTERVAL_MS;
 
-/// The most clients with expiring certificates that are remembered. Others are reported only once some of these renew or disconnect.
+/// Maximum number of clients whose expiring certificates are remembered. Further clients are reported only after some of these
+/// renew their certificates or disconnect.
 const EXPIRING_CLIENTS_MAX_COUNT: usize = 1_000;
 
 /// The most client names that get their own series in the expiry metric. The limit is needed because the metrics registry never
@@ -43,11 +44,11 @@ pub enum CertificateRole {
 /// The expiry of a certificate that the client port depends on.
 #[derive(Clone, Debug)]
 pub struct Expiry {
-    /// The last second in which it is valid.
+    /// The last second in which the certificate is valid.
     pub at: ASN1Time,
     /// What the node uses the certificate for.
     pub role: CertificateRole,
-    /// Its subject, for messages.
+    /// The certificate's subject, for use in messages.
     pub subject: String,
 }
 
@@ -65,9 +66,10 @@ impl Expiry {
 /// The clients whose certificates expire soon, by name.
 #[derive(Default)]
 pub(super) struct ExpiringClients {
-    /// The earliest expiry for each name, and when a connection last presented that certificate.
+    /// For each client name, the earliest expiry among its certificates, and when that certificate was last seen on a connection.
     seen: BTreeMap<String, (Expiry, Instant)>,
-    /// The value of each metric series. Clients beyond the limit on series share the one with the empty name.
+    /// The expiry in Unix seconds that the metric shows for each client name. Clients beyond `CLIENT_SERIES_MAX_COUNT` share the
+    /// entry with the empty name.
     series: BTreeMap<String, i64>,
 }
 
@@ -90,7 +92,8 @@ impl ExpiringClients {
         self.seen.values().map(|(expiry, _)| expiry.clone()).collect()
     }
 
-    /// Forgets the clients that are gone. Returns the earliest expiry of each metric series in Unix seconds, or 0 if it has no client.
+    /// Forgets disconnected clients, and returns the values for the expiry metric by client name. Each value is the earliest
+    /// expiry in Unix seconds, or 0 if no client is left under that name.
     pub fn sample(&mut self, now: Instant) -> &BTreeMap<String, i64> {
         let gone_after = Duration::from_millis(CLIENT_GONE_AFTER_MS);
         self.seen.retain(|_, (_, seen_at)| now.saturating_duration_since(*seen_at) < gone_after);
