@@ -1,9 +1,9 @@
-//! What is needed to reach and decrypt stored backups.
+//! The settings for reaching and decrypting stored backups.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// How to read a backup or a chain.
+/// The decryption keys and S3 settings with which backups and backup chains are read.
 #[derive(Clone, Debug, Default)]
 pub struct Access {
     /// Files with age secret keys.
@@ -18,7 +18,7 @@ pub struct S3Settings {
     pub region: Option<String>,
     pub credentials_file: Option<PathBuf>,
     pub ca_cert: Option<PathBuf>,
-    /// Whether the bucket is in the endpoint's host name instead of its path.
+    /// Whether requests put the bucket's name in the host name (`BUCKET.HOST/KEY`) instead of the path (`HOST/BUCKET/KEY`).
     pub virtual_host: bool,
     pub timeout: Option<Duration>,
 }

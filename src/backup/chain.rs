@@ -1,11 +1,11 @@
-//! Backup chains: a full backup, and change files that are never rewritten (ADR 0062).
+//! Backup chains (ADR 0062). A chain is a full backup, followed by files of later changes that are never rewritten.
 //!
-//! To restore a chain, `times` turns a time into a revision, `choice` picks the chain, `replay` reads its changes in order,
-//! and `merge` sorts them by key and combines them with the full backup into an ordinary backup.
+//! A restore merges a chain into an ordinary backup. The module `times` turns a time into a revision, `choice` picks the chain,
+//! and `replay` reads its changes in order. Then `merge` sorts the changes by key and combines them with the full backup.
 //!
 //! # Invariants
 //! - A merge uses the files of one chain only, and ends before anything is sent to a cluster.
-//! - A merge never stops short of the requested time or revision without an error.
+//! - A merge either reaches the requested time or revision, or fails.
 
 mod base;
 mod changes;

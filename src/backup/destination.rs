@@ -18,7 +18,7 @@ use crate::error::storage::StorageError;
 /// Bytes of a file that are read at a time.
 const READ_BYTES: usize = 256 * 1024;
 
-/// A backup, or a directory of backups if its name ends with a slash.
+/// The location of a backup, as a local path or an S3 object. If its name ends with a slash, it is a directory of backups.
 pub enum Destination {
     File(PathBuf),
     Object(Object),
@@ -38,7 +38,7 @@ impl Destination {
         })
     }
 
-    /// The file or the URL.
+    /// Returns the local path, or the URL of the S3 object.
     pub fn path(&self) -> PathBuf {
         match self {
             Self::File(path) => path.clone(),
@@ -53,7 +53,7 @@ impl Destination {
         }
     }
 
-    /// The directory of this name, with or without its final slash.
+    /// Treats this destination as a directory, by appending a slash to an S3 key that lacks one. A local path is unchanged.
     pub fn into_directory(self) -> Self {
         match self {
             Self::Object(object) if !object.is_directory() => Self::Object(object.append("/")),
@@ -86,7 +86,7 @@ impl Destination {
         }
     }
 
-    /// Visits a file's bytes as they are stored, without blocking the runtime.
+    /// Reads the file or object, and calls `visit` with each chunk of its bytes, without decrypting them. Does not block the runtime.
     pub async fn read(&self, mut visit: impl AsyncFnMut(&[u8])) -> Result<(), StorageError> {
         let path = match self {
             Self::File(path) => path,
@@ -118,13 +118,14 @@ impl Destination {
         if self.exists().await? { Err(Error::FileExists { path: self.path() }) } else { self.output(false) }
     }
 
-    /// Begins a backup under a name that is known to be new.
+    /// Begins to write a backup without checking whether its name exists. The caller must know that the name is new.
     pub fn create_unchecked(&self) -> Result<Output, Error> {
-        // A local file with the same name, which can only be from the same second, is replaced.
+        // Allow replacing a local file with the same name. Generated names contain the time, so such a file can only be from the
+        // same second.
         self.output(matches!(self, Self::File(_)))
     }
 
-    /// Begins a backup that replaces any of this name once it is complete.
+    /// Begins to write a backup. Once complete, it replaces any existing backup with this name.
     pub fn replace(&self) -> Result<Output, Error> {
         self.output(true)
     }
@@ -153,7 +154,7 @@ impl Destination {
         }
     }
 
-    /// Deletes a backup, which another process may have deleted first.
+    /// Deletes the file or object. It is not an error if another process has already deleted it.
     pub async fn delete(self) -> Result<(), StorageError> {
         match self {
             Self::File(path) => match fs::remove_file(&path) {
@@ -195,7 +196,7 @@ impl Output {
         }
     }
 
-    /// Returns once the backup is stored under its name.
+    /// Completes the backup, and returns once it is stored under its final name.
     pub async fn keep(&mut self) -> Result<(), Error> {
         match self {
             // Another backup may have created the file since this one began.
@@ -207,7 +208,7 @@ impl Output {
                     .finish()
                     .await
                     .map_err(|source| Error::OutputFile { path: path.clone(), source })?;
-                // The sync runs on another thread, because this thread must go on writing a chain.
+                // Sync on a blocking thread, because this thread may also be writing a backup chain and must not stall.
                 let partial = partial.take().expect(OPEN);
                 let path = path.clone();
                 tokio::task::spawn_blocking(move || partial.keep(&path))

@@ -9,7 +9,8 @@ use crate::error::Error;
 use crate::progress::key_bar;
 use crate::reader::{Check, Whole};
 
-/// Checks, encrypts and writes what the node sends.
+/// Verifies the backup that a node sends in `body`, encrypts it if there are recipients, and passes it to `write` in chunks.
+/// Returns the backup's header and totals.
 pub async fn download<E: From<Error>>(
     body: BackupBody,
     recipients: &Recipients,
@@ -41,7 +42,7 @@ pub(crate) async fn download_after<E: From<Error>>(
     Ok(verified)
 }
 
-/// Reports a stored backup to the cluster, and returns a warning if that fails.
+/// Tells the cluster that a backup was stored at `stored`, so that its metrics show the backup. Returns a warning text if that fails.
 pub async fn report(client: &KvClient, stored: &Destination) -> Option<String> {
     let path = stored.path();
     let location = match stored {

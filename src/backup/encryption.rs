@@ -1,4 +1,4 @@
-//! Encrypts backups to age recipients, and decrypts them. No error quotes a key, because it may be a secret one.
+//! Encrypts and decrypts backups in the age format. No error message quotes a key, because the key may be secret.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -14,13 +14,14 @@ use md5::{Digest, Md5};
 use super::text;
 use crate::error::storage::StorageError;
 
-/// Longest header of an encrypted file. The library would read one of any length into memory.
+/// Maximum length of an encrypted file's age header. Without this limit, the age library would read a header of any length into
+/// memory.
 pub const HEADER_MAX_BYTES: usize = 64 * 1024;
 
-/// The most recipients of one backup.
+/// Maximum number of public keys that one backup can be encrypted to.
 const RECIPIENTS_MAX_COUNT: usize = 32;
 
-// A post-quantum recipient takes 1.6 kB of the header.
+// The header must have space for all recipients, and a post-quantum recipient takes 1.6 kB.
 const _: () = assert!(RECIPIENTS_MAX_COUNT * 2_000 < HEADER_MAX_BYTES);
 
 const MAGIC: &[u8] = b"age-encryption.org/";
@@ -147,14 +148,15 @@ impl Encryption {
         Ok(Self { writer: Some(encryptor.wrap_output(ciphertext.clone()).expect(IN_MEMORY)), ciphertext })
     }
 
-    /// Takes the next bytes, and returns those that can be stored now.
+    /// Encrypts the next chunk, and returns the ciphertext that is ready so far, which may be empty. Without recipients, returns
+    /// `plaintext` unchanged.
     pub fn convert(&mut self, plaintext: Bytes) -> Bytes {
         let Some(writer) = &mut self.writer else { return plaintext };
         writer.write_all(&plaintext).expect(IN_MEMORY);
         self.ciphertext.0.take().into()
     }
 
-    /// Returns the last bytes to store.
+    /// Ends the encryption, and returns the remaining ciphertext.
     pub fn finish(self) -> Bytes {
         if let Some(writer) = self.writer {
             writer.finish().expect(IN_MEMORY);
@@ -163,7 +165,7 @@ impl Encryption {
     }
 }
 
-/// The secret keys that a backup may be encrypted to.
+/// The age secret keys with which to try decrypting a backup.
 pub struct Identities(Vec<Box<dyn Identity>>);
 
 impl Identities {
@@ -193,7 +195,8 @@ impl Identities {
     }
 }
 
-/// Whether a file is encrypted, judging by its first [`HEADER_MAX_BYTES`].
+/// Whether a file is encrypted with age. `start` must be the file's first [`HEADER_MAX_BYTES`]. Fails if the file is
+/// ASCII-armored, or if its age header does not end within `start`.
 pub fn is_encrypted(path: &Path, start: &[u8]) -> Result<bool, StorageError> {
     if start.starts_with(ARMOR_MAGIC) {
         return Err(StorageError::OtherEncryption { path: path.to_owned() });

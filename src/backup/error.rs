@@ -1,4 +1,4 @@
-//! Why a backup cannot be written or read. Scripts rely on the codes, so they must stay stable.
+//! The errors of writing and reading backups. Scripts rely on their error codes, so those must stay stable.
 
 pub mod chain;
 pub mod export;
@@ -59,7 +59,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether a disk or a store has no space.
+    /// Whether the error means that a local disk or an S3 store is out of space or over its quota.
     pub fn is_full(&self) -> bool {
         use io::ErrorKind::{QuotaExceeded, StorageFull};
         match self {

@@ -32,7 +32,7 @@ use crate::rows::Rows;
 use crate::spool::Spool;
 use crate::undo::is_too_large;
 
-/// Largest export. It is written and parsed in memory, and larger data belongs in a backup.
+/// Maximum size of an export file. An export is built and parsed in memory, so larger data belongs in a backup.
 pub const EXPORT_MAX_BYTES: usize = 32 * 1024 * 1024;
 
 const END: &str = "\n  ]\n}\n";
@@ -70,7 +70,7 @@ fn encode(bytes: &[u8]) -> String {
     }
 }
 
-/// An export as it is parsed. The raw values point into the text, so that an error can name its line.
+/// The parsed JSON of an export file. Its raw values are slices of the file's text, so that an error can report their line number.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "an object with `prefix` and `keys`")]
 struct JsonFile<'t> {
@@ -94,7 +94,8 @@ enum JsonBytes {
     Binary { base64: String },
 }
 
-/// Checks an entire file, also against the cluster's limits, and returns its prefix and its rows.
+/// Parses and validates a whole export file, and returns its key prefix and its rows. Also checks that its largest entry is
+/// within the cluster's size limit.
 pub async fn read(client: &KvClient, file: &[u8]) -> Result<(Bytes, Rows<'static>), Error> {
     let Parsed { prefix, rows, largest } = parse(file)?;
     if let Some((line, row)) = largest
@@ -155,8 +156,9 @@ fn other_dump(json: &str) -> Option<ExportError> {
     if let Ok(fields) = serde_json::from_str::<Fields<'_>>(json)
         && fields.contains_key("header")
     {
-        // Check that the dump has values. `etcdctl` omits empty values, so importing a dump of only the keys would empty all
-        // values. A text search suffices, because the base64 of keys and values contains no quotes.
+        // Check that the dump has values. `etcdctl` omits empty values, so a keys-only dump looks like one whose values are all
+        // empty, and importing it would erase them. A text search suffices, because the base64 of keys and values contains no
+        // quotes.
         let has_values = fields.get("kvs").is_some_and(|kvs| kvs.get().contains(r#""value""#));
         return Some(if has_values && !fields.contains_key("more") {
             ExportError::OfEtcdctl

@@ -42,7 +42,8 @@ use crate::destination::Output;
 use crate::error::Error;
 use crate::error::storage::StorageError;
 
-/// Pause after the first failed attempt to start a chain. It doubles with each further failure, up to one of the two maximums below.
+/// Pause after the first failed attempt to start a backup chain. It doubles with each further failure, up to `BACKOFF_MAX_MS` or
+/// `RENEWAL_BACKOFF_MAX_MS`.
 const BACKOFF_MIN_MS: u64 = 1_000;
 
 /// Longest pause between attempts to start a chain, while no other chain is being written.
@@ -52,12 +53,13 @@ const BACKOFF_MAX_MS: u64 = 10_000;
 /// each attempt takes a full backup, which may read all of a node's state.
 const RENEWAL_BACKOFF_MAX_MS: u64 = 600_000;
 
-/// A full backup is delayed at random by up to this fraction of `--full-every`. If several instances of the command write to one
-/// directory, one of them then takes the backup first, and the others join its chain.
+/// Each periodic full backup is delayed at random by up to this fraction of `--full-every`. If several instances of the command
+/// write to one directory, the delay lets one of them take the backup first. The others then join its chain instead of taking
+/// their own.
 const JITTER_SHARE: f64 = 0.05;
 
-/// Follows the cluster until `stop` is ready, or an error arises that waiting does not resolve. Each signal
-/// on `demand` starts a new chain.
+/// Keeps a backup chain up to date with the cluster, until `stop` completes or a permanent error occurs. Each Unix signal on
+/// `demand` starts a new chain, with a new full backup.
 pub fn run<'r>(
     settings: Settings<'r>,
     stop: LocalBoxFuture<'r, ()>,
@@ -79,8 +81,9 @@ pub fn run<'r>(
     })
 }
 
-/// Writes one chain after another, and returns only on a permanent error. The chain's writer and the unfinished full backup are
-/// kept in `current` and `upload`, so that the caller can close the chain and discard the backup after it cancels this future.
+/// Writes one backup chain after another, and returns only on a permanent error. It keeps the chain's writer in `current`, and
+/// any unfinished full backup in `upload`. So after cancelling this future, the caller can still close the chain and discard the
+/// backup.
 async fn follow(
     job: &Job<'_>,
     current: &mut Option<Writer>,
@@ -116,7 +119,8 @@ async fn follow(
         *current = tokio::select! {
             halt = writer.run(job) => match halt {
                 Halt::Failed(error) if error.is_full() => {
-                    // The store is full. Forget that this chain has stopped, so that the same chain is resumed once there is space.
+                    // The backup storage is full. Clear `previous`, which would exclude this chain from being resumed, so that
+                    // the same chain continues once there is space.
                     previous = None;
                     None
                 }
@@ -144,8 +148,8 @@ fn age(clock: Clock, time_ms: u64) -> Duration {
     Duration::from_millis(clock.ms_at(Instant::now()).saturating_sub(time_ms))
 }
 
-/// Prints that a chain has ended because it is broken. Also reports the last time that can still be restored to the cluster,
-/// whose metric for backup chains then goes back to that time.
+/// Prints that a backup chain has ended because it is broken. Also tells the cluster the last time that can still be restored,
+/// so that the cluster's backup chain metric goes back to that time.
 async fn report_break(job: &Job<'_>, id: ChainId, clock: Clock, (reason, last): scrub::Break) {
     job.announce_end(id, last.unwrap_or(id.base), &reason);
     job.note("the newest changes cannot be restored until another chain has started");
@@ -156,7 +160,8 @@ fn jitter(period: Duration) -> Duration {
     period.mul_f64(JITTER_SHARE * (RandomState::new().hash_one(()) as f64 / u64::MAX as f64))
 }
 
-/// Resumes or starts a chain while none is being written. It retries until an error is permanent.
+/// Resumes a backup chain or starts a new one, for use while no chain is being written. Retries with backoff until it succeeds
+/// or an error is permanent.
 async fn first_chain(
     job: &Job<'_>,
     previous: Option<ChainId>,
@@ -192,8 +197,9 @@ async fn renew(job: &Job<'_>, current: ChainId, upload: &mut Option<Output>) -> 
     }
 }
 
-/// Continues the newest chain in the directory, which another instance of the command may have started. If that chain is not
-/// suitable, starts a new one.
+/// Resumes the cluster's newest backup chain in the directory, which another instance of the command may have started. Starts a
+/// new chain instead if that one cannot be resumed or is due to be replaced. `previous` is the chain that this command wrote
+/// last, and is never resumed.
 async fn next_chain(
     job: &Job<'_>,
     previous: Option<ChainId>,
@@ -211,8 +217,8 @@ async fn next_chain(
         previous.is_none_or(|previous| id != previous && is_recent) && !job.broken.borrow().contains(&id)
     };
     let attempt = async {
-        // After a previous chain, join only a chain that has its seal, the file that describes its full backup. A chain without
-        // a seal would have to be replaced at once.
+        // When replacing a previous chain, join only a chain that has its seal, the file that describes its full backup. A chain
+        // without a seal would have to be replaced again at once.
         if let Some(chain) =
             own().next().filter(|it| is_wanted(it.id) && (previous.is_none() || it.seal().is_some()))
         {
@@ -230,30 +236,31 @@ async fn next_chain(
     if matches!(&result, Err(Halt::Failed(error)) if error.is_full())
         && let Some(chain) = own().find(|chain| job.is_sound(chain))
     {
-        // Apply `--keep` now, because lowering it must free a full store, in which no chain can start.
+        // The backup storage is too full to start a chain. Delete the old chains that `--keep` no longer keeps, so that an
+        // operator can free space by lowering `--keep`.
         expiry::apply(job, chain.id, chain.end()).await.ok();
     }
     result
 }
 
-/// Returns the chains that a cluster at this revision may continue, the newest first. A chain that begins at
-/// a higher revision is of a history that was rolled back.
+/// Returns the chains that can be continued while the cluster is at `revision`, the newest first. They are this cluster's chains
+/// that have a full backup at or below `revision`. A chain that begins at a higher revision is from before a rollback.
 fn continuable(chains: &[Chain], cluster_id: ClusterId, revision: Revision) -> impl Iterator<Item = &Chain> {
     chains.iter().rev().filter(move |it| {
         it.id.cluster_id == cluster_id && it.base.is_some() && it.id.base.revision <= revision
     })
 }
 
-/// Continues a chain that is already in the directory. Returns its writer once that has polled the cluster and stored the new
-/// changes once.
+/// Continues a backup chain that is already in the directory. Polls the cluster once, stores the new changes, and then returns
+/// the chain's writer.
 async fn resume(job: &Job<'_>, chain: &Chain, clock: Clock, users: u64) -> Result<Writer, Halt> {
     let tail = Tail::resume(chain, job.settings.recipients.digest(), clock, users).map_err(Halt::Ended)?;
     if scrub::is_archived(job, chain.id).await {
         return Err(Halt::Ended(End::Archived));
     }
-    // The chain must soon be replaced by a new one in two cases. If it has no seal (the file that describes its full backup),
-    // its files cannot be verified. If it ends with a provisional file, which was written while the cluster did not answer, the
-    // cluster may no longer have that file's changes.
+    // The chain must soon be replaced by a new one in two cases. First, it has no seal (the file that describes its full
+    // backup), so its files cannot be verified. Second, it ends with a provisional file, written while the cluster did not
+    // answer. The cluster may no longer have that file's changes.
     let is_to_be_replaced = chain.seal().is_none() || chain.end().revision > tail.end.revision;
     let mut writer = Writer::new(job, tail);
     (writer.has_base, writer.is_to_be_replaced) = (true, is_to_be_replaced);

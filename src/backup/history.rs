@@ -1,7 +1,8 @@
-//! Reads the changes of selected keys, the oldest first: from the cluster, a chain or a single backup.
+//! Lists the changes of selected keys, the oldest first. They come from the cluster, a backup chain or a single backup.
 //!
 //! # Invariants
-//! If revisions of the window are missing, the listing ends with an error.
+//!
+//! If some of the requested revisions are missing, the listing ends with an error.
 
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -20,7 +21,7 @@ use crate::spool::Spool;
 
 const ENCODING: Encoding = Encoding::Base64;
 
-/// The revisions whose changes are read. Without limits, they are all that the source has.
+/// The range of revisions whose changes are read. A bound that is `None` extends the range as far as the source has revisions.
 #[derive(Clone, Copy, Debug)]
 pub struct Window {
     pub after: Option<Revision>,
@@ -28,14 +29,14 @@ pub struct Window {
 }
 
 pub enum Event {
-    /// The source lacks changes before this revision.
+    /// The history available from the source starts at this revision. Earlier changes may be missing.
     Start(Revision),
-    /// A put, or a delete if the version is 0.
+    /// A change of one key: a delete if `row.version` is 0, and a put otherwise.
     Change { row: KeyValue, time_ms: Option<u64> },
 }
 
-/// Passes the changes of a key or a prefix from the cluster's history to `visit`. They are fetched in pages, and end at the
-/// revision that the cluster had when it sent the first page.
+/// Passes each change of a key or prefix in the cluster's history to `visit`. The changes are fetched in pages. Unless `window`
+/// sets an end, they end at the revision that the cluster had when it sent the first page.
 pub async fn of_cluster<E: From<ClientError>>(
     client: &KvClient,
     range: &KeyRange,
@@ -76,7 +77,8 @@ fn decode(change: PastChangeForm) -> Result<Event, FormError> {
     Ok(Event::Change { row, time_ms: change.time_ms })
 }
 
-/// Lists the last put of each key, which is all that a single backup has.
+/// Passes each key of a single backup to `visit` as a put, in revision order. Such a backup has no history, only the last put of
+/// each key.
 pub async fn of_backup<E: From<Error>>(
     mut rows: Rows<'_>,
     mut visit: impl FnMut(Event) -> Result<(), E>,
@@ -122,7 +124,7 @@ pub fn of_chain<E: From<Error>>(
 struct Listing {
     /// All changes up to this revision have been listed.
     listed: Revision,
-    /// The rows of a full backup, which come in the order of their keys.
+    /// Collects the rows of a full backup. They arrive in key order, and must be sorted by revision before they are listed.
     puts: Spool,
     gap: Option<Error>,
     /// The revision of the full backup whose rows are being read.

@@ -8,7 +8,7 @@ use crate::error::storage::StorageError;
 #[derive(Debug, PartialEq, Eq)]
 pub enum Location<'a> {
     File(&'a Path),
-    /// The key is taken literally, without percent-decoding, as other S3 tools do.
+    /// An S3 object. Its key is taken literally, without percent-decoding, as other S3 tools do.
     Object {
         bucket: &'a str,
         key: &'a str,

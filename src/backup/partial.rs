@@ -12,15 +12,15 @@ use std::path::{Path, PathBuf};
 
 use crate::error::Error;
 
-/// The most attempts to open the partial file of a backup. One attempt may remove a stale file, and others
-/// can fail because another backup to the same file ended at that moment.
+/// The most attempts to create and lock the partial file of a backup. Several may be needed: one attempt may only remove a stale
+/// file, and an attempt fails if another backup to the same path ends at that moment.
 const PARTIAL_OPENS_MAX_COUNT: usize = 10;
 
 /// The suffix of a file that is not complete yet.
 pub const PARTIAL: &str = ".partial";
 
-/// A file that is not complete yet. It is removed on drop unless it was kept. Only the process that has
-/// locked the file at this path writes, renames or removes it.
+/// A backup file that is still being written. Dropping this value removes the file, unless `keep` has renamed it. Only the
+/// process that holds the file's lock writes, renames or removes it.
 pub struct Partial {
     path: PathBuf,
     file: Option<File>,
@@ -78,7 +78,7 @@ impl Drop for Partial {
 /// Removes an incomplete file unless a backup is writing it. The caller must pass only a path that no later backup will use.
 pub fn remove_if_abandoned(path: &Path) -> io::Result<()> {
     let file = open_existing(path)?;
-    // An empty file may belong to a backup that is about to lock it.
+    // Leave an empty file alone, because a backup may have just created it and not locked it yet.
     if file.metadata()?.len() > 0 && file.try_lock().is_ok() {
         fs::remove_file(path)?;
     }
@@ -94,8 +94,9 @@ fn open_existing(path: &Path) -> io::Result<File> {
     OpenOptions::new().write(true).open(path)
 }
 
-/// Creates and locks a file, and returns it if it is still at `path`. A stale file is removed instead of
-/// reused, because other users may be able to read it.
+/// Creates and locks the file at `path`. Returns `None` if the caller must try again, because another process has renamed or
+/// removed the file, or because this call has removed a stale file. A stale file is not reused, because other users may be able
+/// to read it.
 fn lock(path: &Path) -> Result<Option<File>, TryLockError> {
     // Only the owner may read the file, because it has all of the cluster's data.
     let created = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);

@@ -2,7 +2,7 @@
 
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
-/// Takes warnings and remarks for the operator.
+/// A callback that receives warnings and remarks for the operator.
 pub type Notes<'n> = &'n mut dyn FnMut(&str);
 
 /// Returns a progress bar that counts keys. The caller sets the total once it is known.

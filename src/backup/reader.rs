@@ -42,7 +42,8 @@ impl Whole {
     }
 }
 
-/// Reads a backup to its end, and warns of what its conversion left out.
+/// Verifies a backup by reading it to its end. If the source is an etcd snapshot, warns through `notes` about anything that its
+/// conversion to a backup changed or left out.
 pub fn check_file(source: &Source, notes: Notes<'_>) -> Result<Whole, Error> {
     let path = source.path();
     let mut reader = BackupReader::open(source)?;
@@ -123,7 +124,8 @@ impl BackupReader {
         Ok(header)
     }
 
-    /// The leases, users, roles and clients, once the header was read. Backups of formats 1 and 2 have none.
+    /// Returns the backup's leases, users, roles and clients. It is `None` until the header has been read, and for backups of
+    /// formats 1 and 2.
     pub fn catalog(&self) -> Option<&aspen_model::BackupCatalog> {
         self.check.decoder.catalog()
     }

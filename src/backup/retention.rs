@@ -1,12 +1,13 @@
 //! Generates the file names of backups, and deletes old backups for `--keep`.
 //!
-//! A name is `aspen-2026-03-01T02-00-00.000Z-CLUSTER_ID.backup`, with `.age` after it if the backup is encrypted. The cluster ID
-//! is in the name because the machine that takes backups cannot decrypt them to find it. The backup timers of earlier releases
-//! left out the ID.
+//! A name is `aspen-2026-03-01T02-00-00.000Z-CLUSTER_ID.backup`, with `.age` after it if the backup is encrypted. The name
+//! includes the cluster ID because the machine that takes backups cannot decrypt a backup to read its ID. Names written by the
+//! backup timers of earlier releases have no ID.
 //!
 //! # Invariants
-//! A backup is deleted only if it is in the new backup's directory, has a generated name, is of the same cluster, and is older
-//! than the new one. So if several backups run at the same time, the newest of them always remains.
+//!
+//! After a new backup, another backup is deleted only if it is in the same directory, has a generated name, is of the same
+//! cluster, and is older. So if several backups run at the same time, the newest of them always remains.
 
 use std::fs::File;
 use std::io::Read;
@@ -32,7 +33,7 @@ const DELETES_MAX_COUNT: usize = 8;
 /// Bytes of a file that are read at a time in search of its header.
 const HEADER_READ_BYTES: usize = 4096;
 
-/// A generated name. Names are ordered by their time.
+/// A backup's file name in the format that this module generates, with its parsed time and cluster ID. Names are ordered by time.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Name {
     time: NaiveDateTime,
@@ -72,7 +73,7 @@ pub async fn list(directory: &Destination) -> Result<Vec<(Name, u64)>, StorageEr
         }
     }
     backups.sort();
-    // A store that repeats an entry must not make it count twice.
+    // Remove duplicates, so that a backup does not count twice if the store lists it twice.
     backups.dedup_by(|(one, _), (other, _)| one == other);
     Ok(backups)
 }
@@ -113,7 +114,8 @@ pub async fn delete(
         match deleted {
             Err(error) if error.failure().is_some_and(|failure| failure.is_transient()) => return Err(error),
             Err(error) => refusal = refusal.or(Some(error)),
-            // Yield, because deleting a local file never does, and this thread may also have to keep writing a backup chain.
+            // Yield to the runtime, because deleting a local file blocks without yielding, and this thread may also be writing a
+            // backup chain.
             Ok(()) => tokio::task::yield_now().await,
         }
     }

@@ -1,8 +1,10 @@
-//! Reads selected keys in ascending order: from the cluster, its history, a backup, a chain, a snapshot of etcd or an export.
+//! Reads selected keys in ascending order. The source can be the cluster at its current or a past revision, a backup, a backup
+//! chain, an etcd snapshot or an export.
 //!
 //! # Invariants
-//! - One page or chunk is in memory.
-//! - The rows of a backup end only once the entire file is verified.
+//!
+//! - Only one page from the cluster, or one chunk of a backup, is in memory at a time.
+//! - The end of a backup's rows is reported only once the entire file is verified.
 
 use std::collections::VecDeque;
 
@@ -27,7 +29,7 @@ pub enum At {
     /// All pages are read at the revision that was the newest when the first page was read.
     #[default]
     FirstPage,
-    /// The newest revision at the time of each page, so that a compaction cannot fail the read.
+    /// Each page is read at the revision that is the newest at that moment, so a compaction cannot make the read fail.
     EachPage,
     Revision(Revision),
 }
@@ -53,7 +55,7 @@ pub struct Rows<'c> {
     /// Where further pages come from. It is `None` after the last page.
     origin: Option<Origin<'c>>,
     pub(crate) selection: Selection,
-    /// The cluster that a backup was made of.
+    /// The ID of the cluster from which the backup was taken, if the rows come from a backup.
     pub cluster_id: Option<ClusterId>,
     revision: Revision,
     page: VecDeque<KeyValue>,
@@ -105,13 +107,13 @@ impl<'c> Rows<'c> {
         }
     }
 
-    /// The revision of the first page.
+    /// The revision at which the rows are read. If pages are read at different revisions, this is the revision of the first page.
     pub fn revision(&self) -> Revision {
         self.revision
     }
 
-    /// Returns the next keys, which stay in the page until the caller removes them. The page is empty only at
-    /// the end.
+    /// Returns the buffer of rows, after fetching more if it is empty. The caller consumes rows by removing them from the
+    /// buffer. An empty buffer means that all rows have been read.
     pub async fn page(&mut self) -> Result<&mut VecDeque<KeyValue>, Error> {
         while self.page.is_empty()
             && let Some(origin) = &mut self.origin
@@ -141,7 +143,7 @@ impl<'c> Rows<'c> {
         Ok(self.page().await?.pop_front())
     }
 
-    /// Skips all lower keys, and takes this one if it exists.
+    /// Discards all rows before `key`, and then removes and returns the row of `key`, if there is one.
     pub(crate) async fn seek(&mut self, key: &[u8]) -> Result<Option<KeyValue>, Error> {
         if let Some(Origin::Cluster(pager)) = &mut self.origin {
             pager.skip_to(key);
@@ -174,7 +176,7 @@ pub(crate) fn key_value(row: BackupRow<'_>) -> KeyValue {
 struct Pager<'c> {
     client: &'c KvClient,
     reading: Reading,
-    /// What is still to be read.
+    /// The key ranges that are still to be read.
     ranges: VecDeque<KeyRange>,
 }
 

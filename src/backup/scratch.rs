@@ -1,10 +1,12 @@
-//! The temporary files of a merge, which hold keys and their rows in the order of the keys.
+//! Temporary files for a merge sort. Each file holds keys and their encoded rows, sorted by key.
 //!
-//! A record is the lengths of key and row (u32 each), a CRC32C of both, the key and the row. A delete has an empty row.
+//! A record consists of the key's length (u32), the row's length (u32), a CRC32C of key and row, the key, and the row. A delete
+//! has an empty row.
 //!
 //! # Invariants
-//! The files have no names, so they go away however the command ends. Those of an encrypted chain are encrypted to a key
-//! that exists only in memory, so the freed disk blocks reveal nothing either.
+//!
+//! The files have no names, so they disappear however the command ends. For an encrypted backup chain, the files are encrypted
+//! with a key that exists only in memory. Their freed disk blocks then reveal nothing either.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
@@ -17,13 +19,14 @@ use age::{Decryptor, Encryptor, Identity, Recipient, pq};
 
 use crate::error::Error;
 
-/// The directory for large temporary files. `/tmp` is often in memory.
+/// The default directory for large temporary files. `/tmp` is avoided because it is often held in memory.
 const LARGE_TEMPORARY_DIRECTORY: &str = "/var/tmp";
 
-/// The buffer of each open file. It equals a chunk of age's format.
+/// The buffer size of each open temporary file. It equals the chunk size of the age encryption format.
 const SCRATCH_BUFFER_BYTES: usize = 64 * 1024;
 
-/// A new file that only this process can reach, and its directory.
+/// Creates a temporary file without a name, so that only this process can access it. Returns the directory that holds the file,
+/// and the file.
 pub fn temporary_file() -> Result<(PathBuf, File), Error> {
     if std::env::var_os("TMPDIR").is_none()
         && let Ok(file) = tempfile::tempfile_in(LARGE_TEMPORARY_DIRECTORY)
@@ -37,7 +40,7 @@ pub fn temporary_file() -> Result<(PathBuf, File), Error> {
     }
 }
 
-/// Where and how temporary files are written.
+/// Creates temporary files in one directory, and holds the key that encrypts them, if any.
 #[derive(Clone)]
 pub struct Scratch {
     directory: PathBuf,
@@ -58,8 +61,8 @@ impl Scratch {
     }
 
     pub fn create(&self) -> io::Result<RunWriter> {
-        // Put the buffer below the encryption, so that writing age's header cannot fail. age would turn an I/O error in its
-        // header into debug text.
+        // Put a buffer between the encryption and the file. The age library then writes its header into memory, which cannot
+        // fail. This matters because age would report an I/O error at that point only as unreadable debug text.
         let file = BufWriter::with_capacity(SCRATCH_BUFFER_BYTES, tempfile::tempfile_in(&self.directory)?);
         let output = match &self.key {
             None => Output::Plain(file),

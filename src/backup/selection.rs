@@ -23,7 +23,7 @@ impl Selector {
     }
 
     /// Whether this is an empty prefix, or a pattern with nothing but `*`. An unset shell variable can produce such a selector
-    /// by mistake.
+    /// by accident, so that more keys are selected than the user meant.
     pub fn is_blank(&self) -> bool {
         match self {
             Self::Key(_) => false,
@@ -44,8 +44,8 @@ impl Selector {
         }
     }
 
-    /// Whether this is a prefix that ends in the middle of one of the key's path segments, as `shop` does in
-    /// `shop-test`.
+    /// Whether this selector is a prefix that ends in the middle of a path segment of `key`. For example, the prefix `shop` does
+    /// so for the key `shop-test`.
     fn splits_name_of(&self, key: &[u8]) -> bool {
         let Self::Prefix(prefix) = self else { return false };
         prefix.last().is_some_and(|last| !last.is_ascii_punctuation())
@@ -68,7 +68,7 @@ fn matches(pattern: &[u8], key: &[u8]) -> bool {
     true
 }
 
-/// The keys of some selectors, or of one range.
+/// A set of keys: either all keys that match any of several selectors, or all keys in one range.
 #[derive(Clone, Debug)]
 pub struct Selection {
     pub(crate) selectors: Vec<Selector>,
@@ -78,7 +78,8 @@ pub struct Selection {
 impl Selection {
     pub fn new(selectors: Vec<Selector>) -> Self {
         let mut ranges: Vec<_> = selectors.iter().map(Selector::range).collect();
-        // Two prefixes overlap only if one contains the other.
+        // Make the ranges disjoint by dropping each range that lies within an earlier one. That is enough, because two prefixes
+        // overlap only if one contains the other.
         ranges.sort_by_key(|range| (range.key.clone(), range.is_key()));
         ranges.dedup_by(|later, earlier| earlier.contains(&later.key));
         Self { selectors, ranges }
@@ -96,7 +97,8 @@ impl Selection {
         &self.ranges
     }
 
-    /// Whether the key is selected only by prefixes that end in the middle of one of its path segments.
+    /// Whether `key` is selected, but only by prefixes that end in the middle of one of its path segments. An example is the key
+    /// `shop-test` with the prefix `shop`.
     pub(crate) fn is_neighbour(&self, key: &[u8]) -> bool {
         let mut matching = self.selectors.iter().filter(|selector| selector.contains(key)).peekable();
         matching.peek().is_some() && matching.all(|selector| selector.splits_name_of(key))

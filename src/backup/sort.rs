@@ -1,7 +1,9 @@
-//! Orders changes by key and keeps the last one of each key, with an external merge sort.
+//! Sorts changes by key with an external merge sort, and keeps only the last change of each key.
 //!
 //! # Invariants
-//! Memory holds the buffer, and one key of each of at most `MERGED_RUNS_MAX_COUNT` runs.
+//!
+//! Memory holds only the sort buffer, and one key for each run (sorted temporary file) being merged. At most
+//! `MERGED_RUNS_MAX_COUNT` runs are merged at once.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,7 +17,8 @@ pub const SORT_BUFFER_BYTES: usize = 64 * 1024 * 1024;
 /// overhead of two allocations.
 pub const ENTRY_OVERHEAD_BYTES: usize = 160;
 
-/// The most runs that are merged at once. With the default buffer, 3 GiB of changes are sorted in one pass.
+/// The most runs (sorted temporary files) that are merged at once. With the default buffer size, one merge pass is enough for 3
+/// GiB of changes.
 const MERGED_RUNS_MAX_COUNT: usize = 64;
 
 pub struct Sorter {
@@ -49,8 +52,8 @@ impl Sorter {
         Sorted::open(&self.runs)
     }
 
-    /// How many runs are merged at once. The merge holds one key of each run in memory, and those keys must fit into the size of
-    /// the sort buffer.
+    /// How many runs (sorted temporary files) are merged at once. The merge holds one key of each run in memory, and those keys
+    /// together must not exceed the sort buffer's size.
     fn fan_in(&self) -> usize {
         (self.max_bytes / self.longest_key_bytes).clamp(2, MERGED_RUNS_MAX_COUNT)
     }
@@ -82,9 +85,10 @@ impl Sorter {
     }
 }
 
-/// The last change of each key, in the order of the keys.
+/// The output of a `Sorter`: yields the last change of each key, in key order.
 pub struct Sorted {
-    /// The unfinished runs with their numbers, ordered by their next key and then from old to new.
+    /// A reader for each sorted file that still has records, paired with the file's index (0 is the oldest). The readers are
+    /// ordered by their next key, and then by that index.
     readers: Vec<(usize, RunReader)>,
     /// The total size of the rows that have not been read.
     pub bytes_left: u64,

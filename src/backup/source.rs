@@ -1,7 +1,7 @@
-//! Opens a backup for reading: a file, a pipe or an S3 object, which is decrypted and unzipped as needed.
+//! Opens a backup for reading from a file, a pipe or an S3 object. The backup is decrypted and unzipped as needed.
 //!
-//! Only three things are copied to disk: a pipe that is read again, the content of a zip archive, and a snapshot of etcd,
-//! which is converted when it is first opened.
+//! Only three things are copied to disk: a pipe that must be read more than once, the content of a zip archive, and an etcd
+//! snapshot. The snapshot is converted to a backup when it is first opened.
 
 mod etcd_snapshot;
 mod pipe;
@@ -75,7 +75,8 @@ impl Source {
         Ok(Self { identities: Identities::read(&args.identity)?, s3: args.s3.clone(), ..Self::at(path) })
     }
 
-    /// A backup that is computed from what is at `path`, such as a chain.
+    /// Creates a source whose backup is computed by `generator` each time it is opened. `path` names the input of that
+    /// computation, such as a backup chain.
     pub fn generated(path: &Path, generator: Generator) -> Self {
         Self { generator: Some(generator), ..Self::at(path) }
     }
@@ -124,7 +125,8 @@ impl Source {
         Ok(Box::new(self.converted.get_or_init(|| converted).open().map_err(failed)?))
     }
 
-    /// The result of the conversion, once a snapshot of etcd was opened.
+    /// Returns the backup that an etcd snapshot was converted to. It is `None` if the source is not an etcd snapshot, or has not
+    /// been opened yet.
     pub fn converted(&self) -> Option<&Converted> {
         self.converted.get()
     }
@@ -156,7 +158,8 @@ impl Source {
         Ok((open(&unzipped)?, Some(unzipped)))
     }
 
-    /// Refuses content whose first bytes are of no known format, before all of it is unzipped.
+    /// Fails unless `start`, the first bytes of a zipped file, begins a backup, an etcd snapshot or an encrypted file. The check
+    /// avoids unzipping all of a file that cannot be used.
     fn ensure_known(&self, start: &[u8]) -> Result<(), Error> {
         if is_snapshot(start) || is_encrypted(&self.path, start)? {
             return Ok(());
@@ -219,8 +222,8 @@ impl Source {
         input.file.take().map_or_else(|| self.copy("read", &mut input.into_reader(), 0), Ok)
     }
 
-    /// Copies `from` to a temporary file. `from` is known to have at least `min_bytes`. If the disk lacks that much space, this
-    /// fails at once instead of filling the disk, which a node may need.
+    /// Copies `from` to a temporary file. `from` is known to have at least `min_bytes`. If the disk has less free space than
+    /// that, the copy fails at once. This avoids filling a disk that a node may be using too.
     fn copy(&self, what: &'static str, from: &mut dyn Read, min_bytes: u64) -> Result<File, Error> {
         use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
         let (directory, mut copy) = temporary_file()?;

@@ -19,8 +19,8 @@ const _: () = assert!(REQUEST_CEILING_BYTES < SPOOL_MEMORY_MAX_BYTES);
 
 #[derive(Default)]
 pub(crate) struct Spool {
-    /// The encoded rows, by their sort keys. The rows are copied, because each one is a slice of a whole page of rows, and would
-    /// keep that page in memory.
+    /// The encoded rows, by their sort keys. Encoding copies each row. That is intended: the original row is a slice of a whole
+    /// page of rows, and would keep that page in memory.
     memory: BTreeMap<Vec<u8>, Vec<u8>>,
     bytes: usize,
     files: Option<(Scratch, Sorter)>,
@@ -35,8 +35,8 @@ impl Spool {
 
     /// Like [`Self::push`], but orders rows by key, then by revision, and then by `number`.
     pub(crate) fn push_change(&mut self, row: &KeyValue, number: u64) -> Result<(), Error> {
-        // Zero bytes are escaped and two zeros end the key, so that a key sorts before every longer key that
-        // begins with it.
+        // Encode the key so that it sorts before every longer key that begins with it, whatever revision is appended. Each zero
+        // byte becomes `0, 1`, and `0, 0` ends the key.
         let escaped = Vec::from_iter(row.key.split(|byte| *byte == 0)).join(&[0, 1][..]);
         let order = [&escaped[..], &[0, 0], &row.mod_revision.to_be_bytes(), &number.to_be_bytes()].concat();
         self.insert(order, row.encode_to_vec())

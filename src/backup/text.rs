@@ -1,10 +1,10 @@
-//! Reads the small text files that hold keys and credentials.
+//! Reads the small text files that hold encryption keys and S3 credentials.
 
 use std::path::Path;
 
 use aspen_client::text;
 
-/// Largest such file. A post-quantum recipient has 2 kB.
+/// The size limit for a file of encryption keys or credentials. For comparison, a post-quantum public key takes 2 kB.
 const TEXT_MAX_BYTES: u64 = 1024 * 1024;
 
 /// Returns the text of a file, or the reason why it cannot be read.

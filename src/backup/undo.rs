@@ -1,15 +1,17 @@
-//! Restores selected keys of the cluster from a source of rows, such as a backup, with ordinary writes. `aspen undo` is the
-//! special case that reverts some revisions.
+//! Restores selected keys in the cluster with ordinary writes. Their values come from a source of rows, such as a backup. `aspen
+//! undo` is the special case that reverts some revisions.
 //!
 //! `rules` decides what happens to one key, `plan` collects those decisions, and `writer` carries them out.
 //!
 //! # Invariants
+//!
 //! - Nothing is written before the source has been read to its end. A corrupt backup therefore changes nothing, and a compaction
 //!   cannot stop a restore halfway.
 //! - A value that a client writes after the command has begun is never overwritten or deleted.
-//! - An undo writes only keys that no later revision has changed. An undo can be set to fail if one of its keys has changed. If
-//!   such an undo fits into one transaction, it then writes nothing at all.
-//! - No key is written without the lease that it had. A lease that has ended is granted again only if the user asks for that.
+//! - An undo writes only keys that no later revision has changed. It can be told to fail if a later revision has changed any of
+//!   its keys. Such a failed undo writes nothing at all, provided that it fits into one transaction.
+//! - A key that had a lease is written only with that lease. An expired or revoked lease is granted again only if the user asks
+//!   for that.
 
 mod deletions;
 mod leases;

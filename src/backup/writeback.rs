@@ -1,9 +1,11 @@
 //! Syncs a large file in small steps while it is written.
 //!
-//! Otherwise the kernel would collect gigabytes and write them at once, which would delay the Raft log of a member on the same
-//! disk. The synced pages are dropped from the page cache, so that they do not evict that member's state.
+//! Otherwise the kernel would buffer gigabytes and write them at once. If a cluster member uses the same disk, that would delay
+//! the syncs of its Raft log. Synced pages are also dropped from the page cache, so that they do not evict that member's cached
+//! state.
 //!
 //! # Invariants
+//!
 //! The result of each sync is returned to the caller, because the kernel reports a failed write only once.
 
 use std::fs::File;
@@ -12,12 +14,12 @@ use std::time::Duration;
 
 use tokio::task::JoinHandle;
 
-/// Bytes that are written between two syncs. If a member syncs its Raft log on the same disk, it waits for at most this many
-/// bytes, which take 10 ms at 100 MB/s.
+/// Bytes that are written between two syncs. A cluster member that syncs its Raft log on the same disk then waits for at most
+/// this many bytes to be written. That takes 10 ms at 100 MB/s.
 const STEP_BYTES: usize = 1024 * 1024;
 
-/// The longest wait for the previous step's sync. It is short, because a node aborts a backup whose receiver
-/// stalls.
+/// The longest wait for the previous sync to finish, after which writing continues anyway. It is short, because the node that
+/// sends a backup aborts it if the receiver stalls.
 const STEP_TIMEOUT_MS: u64 = 1_000;
 
 #[derive(Default)]
@@ -27,7 +29,8 @@ pub struct Writeback {
 }
 
 impl Writeback {
-    /// Notes that bytes were written, and waits if the disk is behind.
+    /// Records that `bytes` more bytes were written to `file`. After every `STEP_BYTES`, it waits for the previous sync, and
+    /// starts the next one in the background. If the previous sync takes longer than `STEP_TIMEOUT_MS`, no new one is started.
     pub async fn advance(&mut self, file: &File, bytes: usize) -> io::Result<()> {
         self.step_bytes += bytes;
         if self.step_bytes < STEP_BYTES {

@@ -1,5 +1,5 @@
-//! Opens the files of a backup chain. Its errors distinguish a [`Fault`], such as a missing or corrupt file, from other
-//! failures, such as an outage of the store.
+//! Opens the files of a backup chain. A problem with the chain itself, such as a missing or corrupt file, is reported as a
+//! [`Fault`]. Other failures, such as an outage of the S3 store, keep their own errors.
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -45,7 +45,7 @@ impl BaseReader {
         self.0.catalog().cloned().unwrap_or_default()
     }
 
-    /// Visits the keys in their order, and checks the file to its end.
+    /// Calls `visit` with each row of the full backup, in key order, and verifies the file to its end.
     pub(super) fn for_each(
         mut self,
         mut visit: impl FnMut(BackupRow<'_>) -> Result<(), Error>,
@@ -59,7 +59,8 @@ impl BaseReader {
     }
 }
 
-/// Reads the header of a change file, which must agree with its name.
+/// Opens a change file, and returns its path and a reader. Fails if the chain or start position in the file's header differs
+/// from that in its name.
 pub(super) fn open_changes(
     directory: &mut Directory,
     chain: ChainId,
@@ -80,7 +81,8 @@ pub(super) fn change_error(path: &Path, error: ChangeError) -> Error {
     }
 }
 
-/// Wraps a fault in the error for a broken chain. The error's last restorable position is left empty, for the caller to fill in.
+/// Wraps `fault` in a `ChainError::Broken`. Its field `last`, the last position that can be restored, is left empty for the
+/// caller to fill in.
 fn broken(fault: Fault) -> Error {
     ChainError::Broken { fault, last: None }.into()
 }
@@ -93,7 +95,7 @@ pub(super) fn misnamed(path: &Path) -> Error {
     unusable(path, "its content is of another chain or position than its name says")
 }
 
-/// Turns an error that concerns only one file into a fault of the chain.
+/// Converts an error about a corrupt or unreadable file into a `Fault::Unusable` for that file. Returns other errors unchanged.
 fn as_fault(error: Error) -> Error {
     match error {
         Error::Storage(StorageError::Corrupt { path, reason }) => {
@@ -105,8 +107,8 @@ fn as_fault(error: Error) -> Error {
     }
 }
 
-/// Converts an error from reading one change file into a fault of that file, so that the caller can try other files with the
-/// same changes. An error that is not the file's fault is returned as `Err`.
+/// Converts an error from reading a change file into a `Fault`, if the problem lies with that file alone. The caller can then
+/// try other files with the same changes. Any other error is returned as `Err`.
 pub(super) fn fault_of(path: &Path, error: Error) -> Result<Fault, Error> {
     let reason = match as_fault(error) {
         Error::Chain(ChainError::Broken { fault, last: None }) => return Ok(fault),

@@ -1,8 +1,8 @@
-//! Lists the changes in the chains of a directory, in the order of their revisions.
+//! Lists the key changes that a directory's backup chains have recorded, in revision order.
 //!
 //! # Invariants
 //! - Each change is listed once, and revisions that no chain has are reported.
-//! - Memory holds one chunk of a file.
+//! - Only one chunk of a file is in memory at a time.
 
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -45,8 +45,8 @@ pub struct Query<'q> {
 
 type Visit<'v> = &'v mut dyn FnMut(Entry<'_>) -> ControlFlow<()>;
 
-/// Passes the changes that `query` selects from the chains at `path` to `visit`, and returns the last revision that was read. If
-/// `visit` returns `Break`, the error is [`Error::Stopped`].
+/// Reads the backup chains at `path`, and calls `visit` with each change that `query` selects. Returns the last revision that
+/// was read. If `visit` returns `Break`, the error is [`Error::Stopped`].
 pub fn changes(path: &Path, access: &Access, query: Query<'_>, visit: Visit<'_>) -> Result<Revision, Error> {
     let (mut directory, mut chains) = Directory::of_one_cluster(path, access)?;
     let through = query.through.min(Chain::newest(&chains).revision);
@@ -58,8 +58,8 @@ pub fn changes(path: &Path, access: &Access, query: Query<'_>, visit: Visit<'_>)
     let mut listing =
         Listing { query, visit, reached: query.after, last_listed: (query.after, 0), fault: None };
     while listing.reached < through && !chains.is_empty() {
-        // Of the chains that begin at or before `reached`, the last needs the fewest files. The chains are
-        // ordered by their first revisions.
+        // Pick the last chain that begins at or before `reached`, because it needs the fewest files. If there is none, pick the
+        // first chain. The chains are ordered by their first revisions.
         let index = chains.iter().rposition(|chain| chain.id.base.revision <= listing.reached).unwrap_or(0);
         match listing.read(&mut directory, chains.remove(index)) {
             // After most faults, continue with another chain. That is impossible after a fork, where two files disagree about a
@@ -77,8 +77,7 @@ pub fn changes(path: &Path, access: &Access, query: Query<'_>, visit: Visit<'_>)
     }
 }
 
-/// Refuses chains of different histories. After a rollback, two chains have different changes under the same
-/// revisions.
+/// Fails if the cluster was rolled back between two of these chains. They would then have different changes under the same revisions.
 fn ensure_one_history(directory: &Directory, chains: &[Chain]) -> Result<(), ChainError> {
     for chain in chains {
         if let Some(other) =
@@ -97,7 +96,7 @@ struct Listing<'q, 'v> {
     /// All changes up to this revision have been listed.
     reached: Revision,
     /// The revision of the last listed change, and its index within that revision. If a file proves corrupt, its changes are
-    /// read again from another file, and those up to here are skipped.
+    /// read again from another file. This field lets the listing skip those that it has already listed.
     last_listed: (Revision, u64),
     fault: Option<(Fault, Option<aspen_store::copies::backup::Position>)>,
 }
@@ -118,7 +117,8 @@ impl Listing<'_, '_> {
             )?;
             self.reached = header.revision;
         }
-        // Skip provisional files that a final file repeats, because only the final file has the log's times.
+        // Skip each provisional file (one without the times of its changes) if a final file repeats its changes. Only the final
+        // file has the times from the cluster's log.
         let repeated = chain.last_final().map(|file| file.to.revision);
         chain.changes.retain(|file| file.is_final() || Some(file.to.revision) > repeated);
         Replay::run(directory, &chain, Stop::at(last), &mut |change| self.add(change))?;

@@ -1,4 +1,4 @@
-//! Reads every file of the chains in a directory, and finds the times that they can restore.
+//! Verifies every file of the backup chains in a directory, and finds the periods that the chains cannot restore.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -31,7 +31,7 @@ pub struct Checked {
     pub holes: Vec<Hole>,
     /// The fault of the newest chain that is broken, or could not be read.
     pub failure: Option<Error>,
-    /// The single backups beside the chains, which were not read.
+    /// The ordinary backups in the directory that belong to no chain. The check does not read them.
     pub backups: Vec<PathBuf>,
 }
 
@@ -57,7 +57,8 @@ pub fn check(path: &Path, access: &Access, visit: &mut dyn FnMut(&Report<'_>)) -
                 }));
                 (Some(at), skipped_fault)
             }
-            // Skip a chain that `--keep` is deleting during the check. This cannot be the newest chain, which is never deleted.
+            // Skip a chain that failed only because `--keep` is deleting it during the check. The newest chain is never deleted,
+            // so it is never skipped.
             Err(_) if index + 1 < chains.len() && directory.is_expiring(chain)? => continue,
             Err(Error::Chain(ChainError::Broken { fault, last })) => (last, Some(fault)),
             Err(Error::Storage(error)) if error.is_locked() => {

@@ -1,10 +1,9 @@
-//! Chooses the chain that has a time or revision, and opens it as a backup.
+//! Chooses the backup chain that can restore a target time or revision, and opens it as an ordinary backup.
 //!
 //! # Invariants
-//! - The newest state is the one with the highest revision, whatever the clocks said.
-//! - Another chain replaces a broken one only if it reaches the target too.
-//! - A time or a revision is restored with the users that it had, or without users if the caller asks only
-//!   for keys.
+//! - The newest state is the one with the highest revision, regardless of timestamps.
+//! - If a chain is broken, another chain is used only if it reaches the target too.
+//! - A time or a revision is restored with the users that the cluster had then, or without users if the caller asks only for keys.
 
 use std::path::Path;
 use std::rc::Rc;
@@ -28,8 +27,8 @@ use crate::progress::Notes;
 use crate::reader::BackupReader;
 use crate::source::Source;
 
-/// Opens a backup, or the merge of a chain up to `target`. It blocks until the merge is complete. `part`
-/// filters only a chain: a single backup is opened with all its keys.
+/// Opens `path` as a backup to restore. If `path` names backup chains, first merges one of them up to `target`, and blocks until
+/// that is done. `part` filters only the keys of a chain: a single backup is opened with all its keys.
 pub fn open(
     path: &Path,
     access: &Access,
@@ -84,7 +83,8 @@ pub fn open(
     Ok(Source::generated(path, Box::new(move || merged.open())))
 }
 
-/// Returns the newest single backup in the directory, if it is of the same cluster and newer than all chains.
+/// Returns the newest single backup (one that belongs to no chain) of the chains' cluster in the directory. Returns `None`
+/// unless that backup is newer than all chains.
 fn newer_backup(
     directory: &Directory,
     chains: &[Chain],
@@ -146,8 +146,8 @@ fn merge<'c>(
     let mut users_known_until = None;
     for candidate in &candidates {
         match candidate.merge(directory, part) {
-            // Reject a merge whose users are uncertain at the target, unless the target is the newest state. That state must be
-            // restorable even if the cluster was lost before the backup command could confirm its users.
+            // Skip this chain if it cannot show which users the cluster had at the target. The newest state is an exception: it
+            // must be restorable even if the cluster was lost before the backup command could confirm its users.
             Ok(Merged { users_known_until: Some(known), .. })
                 if matches!(part, Part::Everything) && target != Target::End =>
             {
@@ -158,8 +158,8 @@ fn merge<'c>(
                 return Ok((candidate.chain, merged));
             }
             Err(Error::Chain(ChainError::Broken { fault, last })) => {
-                // Keep the first fault, unless it only says that a full backup is missing. That backup may just be unfinished,
-                // and must not hide the fault of the chain before it.
+                // Keep the first fault for the error message, but let a later fault replace a missing full backup. That backup
+                // may just be unfinished, and must not hide the fault of an older chain.
                 if matches!(first_fault, None | Some(Fault::NoBase { .. })) {
                     first_fault = Some(fault);
                 }

@@ -22,16 +22,19 @@ use crate::retention::{self, Name};
 use crate::s3::Download;
 use crate::source::read_error;
 
-/// Bytes of change files that are downloaded ahead. A larger file is read while it arrives.
+/// Maximum total size of the change files that are prefetched from S3. A larger file is not prefetched, but streamed when it is
+/// opened.
 const PREFETCH_MAX_BYTES: u64 = 16 * 1024 * 1024;
 
-/// Change files that are downloaded ahead, over shared connections.
+/// Maximum number of change files that are prefetched from S3 in one batch. The downloads of a batch share their connections.
 const PREFETCH_MAX_COUNT: usize = 512;
 
-/// Downloads in flight. A day has thousands of small files, each of which takes a round trip.
+/// Maximum number of concurrent downloads from S3. They run concurrently because a day of changes is thousands of small files,
+/// each of which takes a round trip.
 const DOWNLOADS_MAX_COUNT: usize = 16;
 
-/// Whether a location names chains: a directory, `DIRECTORY/chain-CLUSTER`, or one chain in a directory.
+/// Whether `path` refers to backup chains rather than to a single backup. That is so for a directory, for
+/// `DIRECTORY/chain-CLUSTER`, and for the name of one chain in a directory.
 pub fn is_chain(path: &Path) -> bool {
     split(path).is_some()
 }
@@ -63,7 +66,8 @@ pub(super) struct Directory {
 }
 
 impl Directory {
-    /// Lists the chains that `location` names.
+    /// Opens the directory that `location` refers to, and lists its backup chains. If `location` ends in a chain name or a
+    /// prefix of one, lists only the matching chains.
     pub(super) fn list(location: &Path, args: &Access) -> Result<(Self, Vec<Chain>), Error> {
         let unknown = || ChainError::NoSuchChain { path: location.to_owned() };
         let (path, start) = split(location).ok_or_else(unknown)?;
@@ -94,7 +98,8 @@ impl Directory {
         }
     }
 
-    /// The backups with generated names that the location includes, the oldest first.
+    /// Lists the directory's single backups (those that belong to no chain) that have generated names, the oldest first. If the
+    /// location names a cluster, lists only that cluster's backups. If it names one chain, lists none.
     pub(super) fn single_backups(&self) -> Result<Vec<Name>, StorageError> {
         let (path, s3) = (&self.path, &self.s3);
         let all = block_on(async || retention::list(&Destination::new(path, s3)?.into_directory()).await)?;
@@ -116,7 +121,8 @@ impl Directory {
         self.path.join(name)
     }
 
-    /// Downloads the first few of the files that will be opened next, unless they are already prefetched.
+    /// Downloads a batch of change files from S3 into memory, for later calls of `open`. `next` lists the files in the order in
+    /// which they will be opened. Does nothing if the first of them is already in memory, or if the directory is local.
     pub(super) fn prefetch(&mut self, chain: ChainId, next: &[ChangeFile]) -> Result<(), StorageError> {
         if !self.is_remote || next.first().is_none_or(|file| self.prefetched.contains_key(&file.name(chain)))
         {
@@ -152,7 +158,8 @@ impl Directory {
         })
     }
 
-    /// Opens a file, and decrypts it if needed. The progress bar counts the bytes as they are stored.
+    /// Opens the file `name` in the directory, and decrypts it if needed. `bar` advances by the bytes read from storage, before
+    /// decryption.
     pub(super) fn open(&mut self, name: &str, bar: &ProgressBar) -> Result<Box<dyn Read>, Error> {
         let path = self.path(name);
         let failed = |error| read_error(&path, error);
@@ -175,7 +182,8 @@ fn list_blocking(path: &Path, s3: &S3Settings) -> Result<Vec<Chain>, StorageErro
     block_on(async || listing::list(&Destination::new(path, s3)?.into_directory()).await)
 }
 
-/// Runs requests on a thread with its own runtime, because the caller blocks the command's runtime.
+/// Runs the async function `requests` to completion, and blocks until it is done. It uses a new thread with its own Tokio
+/// runtime, because the caller is blocking the command's runtime.
 fn block_on<T: Send>(requests: impl AsyncFnOnce() -> T + Send) -> T {
     let run = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

@@ -10,8 +10,8 @@ use super::name::{self, Base, ChangeFile, Entry, PREFIX};
 use crate::destination::Destination;
 use crate::error::storage::StorageError;
 
-/// How far an old chain may lag behind its successor while the backup command writes to both. It equals the time by which a
-/// chain may lag behind the cluster.
+/// How far an old chain may lag behind a new one while the backup command writes to both, and still count as reaching as far. It
+/// equals the time by which a chain may lag behind the cluster.
 const HANDOVER_LAG_MAX_MS: u64 = 10_000;
 
 /// If a chain has no full backup and spans at most this time, the backup command is assumed to have been interrupted while it
@@ -22,18 +22,19 @@ const START_MAX_MS: u64 = 10 * 60 * 1000;
 pub struct Chain {
     pub id: ChainId,
     pub base: Option<Base>,
-    /// In ascending order. The files of two writers may overlap.
+    /// The chain's change files, ordered by their start positions. Files can overlap if two instances of the backup command
+    /// wrote them.
     pub changes: Vec<ChangeFile>,
 }
 
 impl Chain {
-    /// Returns the newest position (revision and time) that any of these chains reaches. It ignores a chain that lacks its full
-    /// backup if another chain reaches about as far.
+    /// Returns the newest position (revision and time) that any chain in `all` reaches. A chain without a full backup is ignored
+    /// if another chain reaches about as far.
     pub(super) fn newest(all: &[Self]) -> Position {
         all.iter().filter(|chain| !chain.is_superseded(all)).map(Self::extent).max().unwrap_or_default()
     }
 
-    /// The change files that can be reached from the chain's full backup without crossing a missing file.
+    /// Returns the change files that continue from the chain's full backup without a gap.
     pub(super) fn linked(&self) -> impl Iterator<Item = &ChangeFile> {
         let mut reached = self.id.base;
         self.changes.iter().filter(move |file| {
@@ -50,29 +51,30 @@ impl Chain {
         self.linked().max_by_key(|file| file.to)
     }
 
-    /// Returns the change file from which a writer resumes the chain: the one that reaches furthest, among those before any
-    /// missing file. Provisional files and the seal do not count.
+    /// Returns the change file from whose end the backup command resumes the chain. It is the file that reaches furthest before
+    /// any gap, among those for which `ChangeFile::is_final` holds.
     pub fn last_final(&self) -> Option<&ChangeFile> {
         self.linked().filter(|file| file.is_final()).max_by_key(|file| file.to)
     }
 
-    /// The furthest position before any gap.
+    /// Returns the furthest position (revision and time) that the chain reaches before any missing file.
     pub fn end(&self) -> Position {
         self.last().map_or(self.id.base, |file| file.to)
     }
 
-    /// The furthest position of any file, even one after a gap.
+    /// Returns the furthest position (revision and time) that any of the chain's files reaches, even after a missing file.
     pub(super) fn extent(&self) -> Position {
         self.changes.iter().map(|file| file.to).fold(self.id.base, Position::max)
     }
 
-    /// Whether it has its full backup, and no gap.
+    /// Whether the chain can be restored up to its last change file: it has its full backup, and no missing or truncated file
+    /// leaves a gap.
     pub fn is_complete(&self) -> bool {
         self.last_restorable() == Some(self.extent())
     }
 
-    /// Whether this chain lacks its full backup, and another chain that has one reaches about as far. The missing backup is then
-    /// not a fault, because a writer stores a new chain's changes while its full backup is still in progress.
+    /// Whether this chain lacks its full backup, while another chain in `all` has one and reaches about as far. The missing
+    /// backup is then not a fault, because the backup command stores a new chain's changes before its full backup is complete.
     pub(super) fn is_superseded(&self, all: &[Self]) -> bool {
         let mut others =
             all.iter().filter(|other| other.base.is_some() && other.id.cluster_id == self.id.cluster_id);
@@ -84,17 +86,18 @@ impl Chain {
         self.base.is_none() && others.any(|other| is_as_far(other.extent()))
     }
 
-    /// Whether this chain lacks its full backup, and can be ignored without reporting a fault. That is so if an earlier chain
-    /// reaches about as far. If this chain is only a short, interrupted start, a later chain suffices too.
+    /// Whether this chain lacks its full backup, but can be ignored without reporting a fault. That is so if an earlier chain in
+    /// `all` reaches about as far. If this chain seems to have been interrupted soon after its start, a later chain suffices
+    /// too.
     pub(super) fn is_dispensable(&self, all: &[Self]) -> bool {
-        // A seal file shows that the full backup had been uploaded, so the start was not interrupted.
+        // A chain with a seal file was not interrupted at its start, because the seal shows that its full backup had been uploaded.
         let is_short = self.seal().is_none() && self.extent().time_ms <= self.id.base.time_ms + START_MAX_MS;
         let earlier = all.partition_point(|other| other.id.base.revision <= self.id.base.revision);
         self.is_superseded(if is_short { all } else { &all[..earlier] })
     }
 
-    /// Whether every file is present and has the size that it was written with. A bad file counts even if
-    /// other files have its changes.
+    /// Whether every file of the chain is present and has the size that it was written with. A missing or truncated file makes
+    /// this false even if other files have the same changes.
     pub fn is_intact(&self) -> bool {
         let sound = self.without_truncated();
         let lacks_seal =
@@ -116,7 +119,7 @@ impl Chain {
         self.changes.iter().find(|file| file.mark.kind() == Kind::Seal)
     }
 
-    /// The chain without the files that have a wrong size.
+    /// Returns a copy of the chain without the files whose size differs from the size that they were written with.
     #[must_use]
     pub fn without_truncated(&self) -> Self {
         let has_size = |file: &&ChangeFile| match file.mark.kind() {
@@ -136,7 +139,8 @@ impl Chain {
         self.changes.iter().any(|file| file.mark.has_recipients(recipients))
     }
 
-    /// Returns a chain that begins later than this one ends, but at a lower revision, as after a rollback.
+    /// Finds a chain in `all` that begins at a later time than this chain ends, but at a lower revision. That happens after a
+    /// rollback of the cluster.
     pub(super) fn out_of_order<'c>(&self, all: &'c [Self]) -> Option<&'c Self> {
         let end = self.extent();
         all.iter().rfind(|other| other.id.base.time_ms > end.time_ms && other.id.base.revision < end.revision)

@@ -32,11 +32,10 @@ const CHECKSUM_BITS: u32 = 18;
 const SECOND_BITS: u32 = 15;
 const RECIPIENTS_BITS: u32 = 28;
 
-/// A mark stores a file's size modulo this. It is a prime, so that a file which loses entire blocks gets
-/// another remainder.
+/// A mark stores a file's size modulo this number. It is a prime, so that the remainder changes if the file loses entire blocks.
 const SIZE_MODULUS: u64 = 16_381;
 
-/// The number of different digests of users.
+/// The number of values that a mark's digest of the users, roles and clients can take.
 pub const USERS_MODULUS: u64 = 4_095;
 
 fn low(number: u64, bits: u32) -> u64 {
@@ -50,10 +49,11 @@ pub enum Kind {
     Timed = 0,
     /// The file has all changes, but not their times.
     Untimed = 1,
-    /// The file has changes without their times, because the cluster did not answer when the writer asked for the times. A later
-    /// file repeats these changes, and no file starts from the end of this one.
+    /// The file has changes without their times, because the cluster did not answer when the backup command asked for the times.
+    /// A later file repeats these changes, so the chain never continues from the end of this file.
     Provisional = 2,
-    /// The file has no changes. Its name describes the full backup.
+    /// The file has no changes. Its name records the size and checksum of the chain's full backup, and a digest of the chain's
+    /// encryption keys.
     Seal = 3,
 }
 
@@ -89,7 +89,7 @@ impl Witness {
     }
 }
 
-/// What a file says about users, roles and clients.
+/// What a change file's name records about the cluster's users, roles and clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Users {
     /// Whether users, roles or clients may have changed between the file's start and its end.
@@ -102,7 +102,8 @@ impl Users {
     pub const UNKNOWN: Self = Self { may_differ: true, digest: None };
 }
 
-/// The number in a change file's name. The module's documentation shows its bits.
+/// A 64-bit number in a change file's name that describes the file, such as its kind, size and checksum. It can be read without
+/// decrypting the file. The module's documentation shows its bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Mark(pub u64);
 
@@ -127,7 +128,8 @@ impl Mark {
         self.0 & (1 << LAYOUT_BIT) == 0
     }
 
-    /// Extracts a field of layout 2. Returns `None` for a mark of layout 1.
+    /// Extracts the field that is `bits` wide and starts at `lowest_bit`. Bit positions are counted without `LAYOUT_BIT`.
+    /// Returns `None` for a mark of layout 1, the format of release 0.1.3.
     fn field(self, lowest_bit: u32, bits: u32) -> Option<u64> {
         let fields = ((self.0 >> (LAYOUT_BIT + 1)) << LAYOUT_BIT) | low(self.0, LAYOUT_BIT);
         (!self.is_of_layout_1()).then(|| low(fields >> lowest_bit, bits))
@@ -142,8 +144,8 @@ impl Mark {
         }
     }
 
-    /// Returns what the mark says about users, roles and clients. A mark of layout 1 never reports a change, so a reader must
-    /// also compare the users that are stored inside the files.
+    /// Returns what the mark says about users, roles and clients. A mark from release 0.1.3 (layout 1) never reports that they
+    /// have changed. So a reader must also compare the users that are stored inside the files.
     pub fn users(self) -> Users {
         if self.kind() == Kind::Seal {
             return Users::UNKNOWN;
@@ -152,12 +154,13 @@ impl Mark {
         Users { may_differ: self.field(60, 1) == Some(1), digest }
     }
 
-    /// Whether the file that the mark describes can have this size.
+    /// Whether `bytes` matches the file size that this mark records. A mark of layout 1 records no size, and matches any size
+    /// except 0.
     pub fn allows_size(self, bytes: u64) -> bool {
         bytes > 0 && self.field(28 + CHECKSUM_BITS, 14).is_none_or(|size| size == bytes % SIZE_MODULUS)
     }
 
-    /// Whether the file that the mark describes can have this size and checksum.
+    /// Whether `sum` matches the size and checksum that this mark records. A mark of layout 1 records neither, and matches any `sum`.
     pub fn allows(self, sum: Sum) -> bool {
         self.field(28, 32).is_none_or(|field| field == sum.field())
     }
@@ -170,8 +173,8 @@ impl Mark {
         }
     }
 
-    /// Returns the revision and time that this mark records in order to detect a rollback, if it records any. `end` is the
-    /// file's last revision.
+    /// Returns the revision and write time that this mark records, if any. They serve to detect a rollback of the cluster. `end`
+    /// must be the file's last revision.
     pub fn witness(self, end: Revision) -> Option<Witness> {
         let distance = match self.field(SECOND_BITS, 1) {
             None => low(self.0 >> 20, 20).checked_sub(1)?,

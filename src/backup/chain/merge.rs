@@ -1,7 +1,7 @@
 //! Merges a chain's full backup and its changes into an ordinary backup.
 //!
-//! A backup begins with its leases and its number of keys, which are known only after the merge. So the rows go into a
-//! temporary file, from which the backup is encoded each time that it is read.
+//! A backup begins with its leases and its number of keys, which are known only after the merge. So the merged rows first go
+//! into a temporary file. Each time the backup is read, it is encoded from that file.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Read};
@@ -24,15 +24,17 @@ use crate::progress::byte_bar;
 use crate::scratch::{Run, RunReader, RunWriter, Scratch};
 use crate::sort::{SORT_BUFFER_BYTES, Sorted, Sorter};
 
-/// How many change files after the target are searched for a catalog (the record of all leases, users and roles). Several are
-/// needed, because during a failover each writer stores one file without a catalog.
+/// Maximum number of change files after the restore target that are searched for the leases' times to live. Those are in a
+/// file's catalog, its record of all leases, users and roles. One file is not enough, because during a failover each writer
+/// stores one file without a catalog.
 const LOOK_AHEAD_MAX_COUNT: usize = 4;
 
 /// How much of the restored state the caller needs.
 #[derive(Clone, Copy)]
 pub enum Part<'p> {
     Everything,
-    /// The keys for which this returns true, and the leases. The users may be those of another time.
+    /// Only the leases, and the keys for which this function returns true. The result's users may not be those that the cluster
+    /// had at the restore target.
     Keys(&'p dyn Fn(&[u8]) -> bool),
 }
 
@@ -49,8 +51,8 @@ pub(super) struct Merged {
     pub(super) at: Position,
     pub(super) skipped_fault: Option<Fault>,
     pub(super) unrecorded_leases: usize,
-    /// Present only if the chain cannot show which users the cluster had at the target. It is the last position at which the
-    /// users are known.
+    /// The last position (revision and time) at which the cluster's users are known. It is `None` if they are known at the
+    /// restore target itself.
     pub(super) users_known_until: Option<Position>,
     header: BackupHeader,
     pub(super) catalog: BackupCatalog,
@@ -113,8 +115,8 @@ impl Merged {
     }
 }
 
-/// Returns the leases that the first change file after the target records, among the next few files. The restore does not depend
-/// on those files, so errors are ignored.
+/// Returns the leases from the first change file after `stop` that records leases. Reads at most `LOOK_AHEAD_MAX_COUNT` files.
+/// The restore does not depend on those files, so errors are ignored.
 fn next_leases(directory: &mut Directory, chain: &Chain, stop: Stop) -> Option<Vec<BackupLease>> {
     let later = chain.changes.iter().filter(|file| !stop.needs(file));
     later.take(LOOK_AHEAD_MAX_COUNT).find_map(|file| {
@@ -124,13 +126,13 @@ fn next_leases(directory: &mut Directory, chain: &Chain, stop: Stop) -> Option<V
     })
 }
 
-/// Returns the leases to restore, ordered by ID: those in `used`, which keys are attached to, and those in `recorded`, which the
-/// chain has recorded up to the target. `later` was recorded after the target, and only supplies times to live. An unknown time
-/// to live is 0.
+/// Returns the leases to restore, ordered by ID. They are those in `used`, which restored keys are attached to, and those in
+/// `recorded`, the chain's last list of leases up to the restore target. `later` is a list from after the target, and only
+/// supplies times to live. An unknown time to live is 0.
 fn leases(mut used: BTreeMap<i64, u64>, recorded: &[BackupLease], later: &[BackupLease]) -> Vec<BackupLease> {
     for lease in recorded {
-        // The leases were recorded a little earlier than the keys, so the recorded and the used leases together can exceed the
-        // cluster's limit.
+        // Stop adding recorded leases at the cluster's lease limit. They were recorded a little earlier than the keys, so
+        // together with the used leases they can exceed it.
         if (used.len() as u64) < limits::LEASES_MAX_COUNT {
             used.entry(lease.id).or_default();
         }
@@ -176,7 +178,7 @@ impl Join {
     }
 
     fn add(&mut self, key: &[u8], encoded: &[u8]) -> io::Result<()> {
-        // A delete has no row.
+        // Skip a deleted key, whose `encoded` is empty.
         let Some(row) = rows_of(encoded).next() else { return Ok(()) };
         if row.lease != 0 {
             let ttl_s = self.leases.entry(row.lease.cast_signed()).or_default();

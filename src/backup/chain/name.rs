@@ -27,7 +27,7 @@ pub struct Base {
     pub bytes: u64,
 }
 
-/// A change file, as a listing shows it. Each file is ordered after the one that it continues.
+/// What a change file's name and size say about it. Sorting puts each file after the one that it continues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ChangeFile {
     pub from: Position,
@@ -38,7 +38,8 @@ pub struct ChangeFile {
 }
 
 impl ChangeFile {
-    /// Whether a writer may continue the chain from the end of this file. That is so unless the file is provisional or a seal.
+    /// Whether the backup command may continue the chain from the end of this file. It may not from a provisional file, whose
+    /// changes a later file repeats, or from a seal, which has no changes.
     pub fn is_final(&self) -> bool {
         matches!(self.mark.kind(), Kind::Timed | Kind::Untimed)
     }
@@ -69,7 +70,7 @@ pub fn is_name(name: &str) -> bool {
     parse(name, 0).is_some()
 }
 
-/// The cluster with which a name begins, and the rest of the name.
+/// Splits a name of the form `chain-CLUSTER...` into the cluster ID and the text after it.
 pub(super) fn split_cluster(name: &str) -> Option<(ClusterId, &str)> {
     let (cluster_id, rest) = name.strip_prefix(PREFIX)?.split_at_checked(CLUSTER_ID_CHARS)?;
     Some((cluster_id.parse().ok()?, rest))

@@ -1,8 +1,8 @@
-//! Reads a chain's changes in the order of their revisions, up to a target.
+//! Reads a backup chain's changes in revision order, up to a target time or revision.
 //!
 //! # Invariants
-//! - A file is used only if it continues from a position that intact files have reached.
-//! - Files that overlap have the same changes, or the chain is refused from where they begin to overlap.
+//! - A file is used only if earlier intact files reach its start position.
+//! - Overlapping files must have the same changes. Otherwise the chain can be restored only up to the start of the overlap.
 //! - A missing or corrupt file is skipped only if other files have all of its changes.
 
 use std::collections::BTreeMap;
@@ -47,16 +47,18 @@ type Digests = BTreeMap<Revision, u64>;
 
 pub(super) struct Replay {
     stop: Stop,
-    /// The furthest position that intact files have reached. It may be past the target.
+    /// The furthest position (revision and time) that the intact files read so far reach. It may be past the target.
     reached: Position,
-    /// The last position at or before the target.
+    /// The position to which the changes are replayed so far. Unlike `reached`, it is never past the target.
     pub(super) at: Position,
-    /// The last revision that was applied, possibly in part, from a file that then proved corrupt.
+    /// The highest revision of which any change was applied. It is ahead of `at` if the change's file then proved corrupt, so
+    /// that the revision may be applied only in part.
     begun: Revision,
     pub(super) catalogs: Catalogs,
-    /// The fault of the first unusable file, which was skipped.
+    /// What was wrong with the first file that the replay had to skip, if any.
     pub(super) skipped_fault: Option<Fault>,
-    /// The hashes of the revisions that a later file may repeat.
+    /// The hashes of the revisions that were already read and that a later file may repeat. They are kept to check that both
+    /// files agree.
     digests: Digests,
 }
 
@@ -123,8 +125,9 @@ impl Replay {
         }
     }
 
-    /// Applies those changes of one file that are not applied yet. `next` is the revision at which the next file starts, so only
-    /// revisions after `next` can appear again in a later file.
+    /// Reads one change file, and passes each change up to the target to `apply`, unless it was already applied. Fails if the
+    /// file disagrees with an earlier one. `next` is the revision at which the next file starts, so only revisions after `next`
+    /// can appear again in a later file.
     fn read(
         &mut self,
         mut reader: ChangeReader<Box<dyn Read>>,
@@ -148,8 +151,8 @@ impl Replay {
                     if self.stop.includes(position) {
                         at = at.join(position);
                     } else if position.revision <= self.stop.revision {
-                        // The revision belongs to the target, although this file dates it after the target's time. Two writers
-                        // can give one revision different times.
+                        // This revision is part of the state to restore, although this file dates it after the target time. That
+                        // happens because two writers can give one revision different times.
                         at.revision = at.revision.max(position.revision);
                     }
                     continue;
@@ -181,7 +184,8 @@ impl Replay {
         Ok(())
     }
 
-    /// Returns the first revision for which this file and an earlier one have different changes.
+    /// Returns the first revision for which `file` and an earlier file have different changes. `digests` has the hashes of
+    /// `file`'s revisions.
     fn disagreement(&self, file: &ChangeFile, digests: &Digests) -> Option<Revision> {
         let (after, last) = (file.from.revision, file.to.revision.min(self.reached.revision));
         let shared = digests.keys().chain(self.digests.keys()).filter(|at| after < **at && **at <= last);
@@ -189,7 +193,8 @@ impl Replay {
     }
 }
 
-/// Hashes one change. It leaves out the lease's time to live, which only one of two writers may have known.
+/// Hashes one change, for comparing overlapping files. The lease's time to live is left out, because one file's writer may have
+/// known it while the other's did not.
 fn digest(key: &[u8], put: Option<BackupRow<'_>>) -> u64 {
     let mut hasher = DefaultHasher::new();
     (key, put.map(|row| (row.create_revision, row.version, row.lease, row.value))).hash(&mut hasher);

@@ -1,4 +1,4 @@
-//! How far a chain is read.
+//! The time or revision up to which a backup chain is read.
 
 use aspen_model::Revision;
 use aspen_store::copies::backup::Position;
@@ -51,8 +51,8 @@ impl Target {
     }
 }
 
-/// Where a replay stops: a target, and the revision that it resolves to. Keys depend only on the revision.
-/// Leases and users also depend on the target's time.
+/// Where the replay of a chain stops: the requested target, and the revision that it resolves to. The restored keys depend only
+/// on that revision. The restored leases and users also depend on the target's time.
 #[derive(Clone, Copy)]
 pub(super) struct Stop {
     pub(super) target: Target,

@@ -1,10 +1,11 @@
-//! Computes which times the chains of one cluster can restore, and the holes in between. It uses only the names of their files.
+//! Computes which times the backup chains of one cluster can restore, and the holes between those times. It uses only the names
+//! of the chains' files.
 //!
 //! # Invariants
-//! - A time can be restored only in two cases: a file that records the times of its changes covers it, or it lies between two
-//!   chains of which the first ends at the revision at which the second begins.
+//! - A time can be restored only in two cases. Either it is covered by a file that records the times of its changes. Or it lies
+//!   between two chains, and the second begins at the revision at which the first ends.
 //! - A file that covers an unusually long time may mean that its writer paused, or that the clock jumped. Such a file counts
-//!   only if the times in no other file contradict it.
+//!   only if no other file's times contradict it.
 
 use aspen_model::clock::whole_second_ms;
 use aspen_store::copies::backup::{ChainId, Position};
@@ -14,22 +15,22 @@ use super::mark::Kind;
 use super::name::ChangeFile;
 use crate::error::chain::Why;
 
-/// A file that spans more time than this includes a pause of its writer. A running writer stores a file at
+/// The longest time that a change file can cover if the backup command ran without a pause. A running command stores a file at
 /// least once a minute.
 const UNPAUSED_MAX_MS: u64 = 90_000;
 
-/// How far two writers may disagree about the time of a revision.
+/// How much the times that two backup commands record for one revision may differ before they count as a contradiction.
 const DISAGREEMENT_MAX_MS: u64 = 10_000;
 
-/// A period of one chain: the time after the position `from`, up to and including the position `to`.
+/// A period that one backup chain covers. It starts just after the position `from`, and includes the position `to`.
 #[derive(Clone, Copy)]
 pub(super) struct Span<'c> {
     pub(super) chain: &'c Chain,
     pub(super) from: Position,
     pub(super) to: Position,
     pub(super) proof: Proof<'c>,
-    /// A chain whose times contradict this span, because it has a later revision at an earlier time, or an earlier revision at a
-    /// later time.
+    /// A chain whose times contradict this span, if any. Such a chain has a later revision at an earlier time, or an earlier
+    /// revision at a later time.
     pub(super) contradicted_by: Option<ChainId>,
 }
 
@@ -60,7 +61,8 @@ impl Span<'_> {
     }
 }
 
-/// Whether `next` begins with the users with which `chain` has ended, as far as the file names show.
+/// Whether the cluster had the same users at the end of `chain` and at the start of `next`, judging by the digests in the file
+/// names. It is also true if `chain` was written by release 0.1.3, whose names have no such digest.
 pub(super) fn keeps_users(chain: &Chain, next: &Chain) -> bool {
     let (last, first) = (chain.last_final(), next.changes.iter().find(|file| file.is_final()));
     let digests = [last, first].map(|file| file.and_then(|file| file.mark.users().digest));
@@ -71,7 +73,7 @@ pub(super) fn keeps_users(chain: &Chain, next: &Chain) -> bool {
 /// it can be restored, unless they are in another hole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hole {
-    /// The chain in or after which it begins.
+    /// The chain in which the hole begins, or after whose end it begins.
     pub chain: ChainId,
     pub from: Position,
     pub to: Position,
@@ -91,8 +93,8 @@ impl<'c> Timeline<'c> {
             spans.push(span(chain.id.base, chain.id.base, Proof::Successor(chain)));
             let files = chain.linked().filter(|file| file.mark.kind() != Kind::Seal);
             spans.extend(files.map(|file| span(file.from, file.to, Proof::File(file))));
-            // Extend the chain to its successor only if its end time is reliable. An untimed or provisional
-            // file may have an end time before its last change.
+            // Add a span from this chain's end to the start of a chain that begins at the same revision. Do so only if the end
+            // time is reliable: an untimed or provisional file may have an end time before its last change.
             if chain.last().is_none_or(|last| matches!(last.mark.kind(), Kind::Timed | Kind::Seal)) {
                 let end = chain.end();
                 let next = chains.iter().find(|it| it.id.base.revision == end.revision && it.id.base > end);
@@ -117,7 +119,8 @@ impl<'c> Timeline<'c> {
         (before.max_by_key(|at| at.time_ms), after)
     }
 
-    /// Returns the holes between the spans that `is_usable` accepts. A hole counts only if it contains a time that is a whole second.
+    /// Returns the periods that no usable span covers. `is_usable` says which spans count. A period is left out unless a
+    /// full-second time, such as 12:00:01.000, falls within it.
     fn gaps(&self, is_usable: impl Fn(&Span<'_>) -> bool) -> Vec<Hole> {
         let Some(last) = self.0.iter().max_by_key(|span| span.to.time_ms) else { return Vec::new() };
         let end = Span { from: last.to, ..*last };
@@ -149,8 +152,8 @@ fn find_contradictions(spans: &mut [Span<'_>]) {
     let timed = spans.iter().filter(|span| span.has_keys());
     let mut points: Vec<_> = timed.map(|span| (span.to, span.chain.id)).collect();
     points.sort_unstable();
-    // The points are ordered by revision. For each point, `latest` gets the latest time among the points up to it, and
-    // `earliest` the earliest time among the points from it on.
+    // `points` is ordered by revision. Compute `latest[i]` as the latest time in `points[..=i]`, and `earliest[i]` as the
+    // earliest time in `points[i..]`.
     let mut latest: Vec<_> = points.iter().map(|(at, chain)| (at.time_ms, *chain)).collect();
     let mut earliest = latest.clone();
     for index in 1..points.len() {
@@ -167,7 +170,7 @@ fn find_contradictions(spans: &mut [Span<'_>]) {
     }
 }
 
-/// The holes of each cluster's chains, the earliest first.
+/// Returns the periods that the chains cannot restore, the earliest first. The chains of each cluster are considered separately.
 pub fn holes(chains: &[Chain]) -> Vec<Hole> {
     let mut all = Vec::new();
     for cluster_id in std::collections::BTreeSet::from_iter(chains.iter().map(|chain| chain.id.cluster_id)) {

@@ -1,4 +1,4 @@
-//! Finds the revision that a cluster had at a time, or reports why its chains do not know it.
+//! Uses backup chains to find the revision that a cluster had at a given time, or reports why the chains cannot tell.
 
 use std::cmp::Reverse;
 use std::path::Path;
@@ -66,8 +66,8 @@ pub(super) fn resolve<'c>(
         }
     }
     let Some((chain, file, error)) = failure.filter(|_| found.is_empty()) else { return Ok(found) };
-    // Replay the chain up to the faulty file first. A wrong decryption key or an earlier fault is then reported instead, so the
-    // error always names a position that can be restored.
+    // Before reporting the faulty file, replay the chain up to its start. A wrong decryption key or an earlier fault is then
+    // reported instead. So the error always names a position that can really be restored.
     Replay::run(directory, chain, Stop::at(file.from.revision), &mut |_| Ok(()))?;
     let fault = fault_of(&directory.path(&file.name(chain.id)), error)?;
     Err(ChainError::Broken { fault, last: Some(file.from) }.into())
@@ -85,8 +85,8 @@ fn search(
     let mut is_of_receipt = false;
     while let Some(row) = reader.next_row().map_err(|error| change_error(&path, error))? {
         let ChangeRow::Revision(at) = row else { continue };
-        // Detect times that say when the writer received a change, instead of when the cluster wrote it. A time from the
-        // cluster's log is a whole second, unless the writer raised it to 1 ms after the file's start. Any other time is a time
+        // Detect times that say when the backup command received a change, instead of when the cluster wrote it. A time from the
+        // cluster's log is a whole second, unless the command raised it to 1 ms after the file's start. Any other time is a time
         // of receipt.
         is_of_receipt |= !at.time_ms.is_multiple_of(SECOND_MS) && at.time_ms != file.from.time_ms + 1;
         if at.time_ms < time_ms {

@@ -1,8 +1,8 @@
-//! Finds the leases, users, roles and clients that the cluster had at the time or revision to which a chain is replayed.
+//! Finds the leases, users, roles and clients that the cluster had at the target of a restore from a backup chain.
 //!
 //! A change file may hold a catalog, which lists all of those as of the file's end. If the users changed during the period that
-//! a file covers, the users at positions inside that period are unknown. A key restored to such a position could have less
-//! protection than it had.
+//! a file covers, the users inside that period are unknown. Restoring to a point inside it could then give a key less protection
+//! than it had.
 
 use aspen_model::{BackupCatalog, BackupLease};
 use aspen_store::copies::backup::Position;
@@ -13,19 +13,21 @@ use super::target::{Stop, Target};
 
 pub(super) struct Catalogs {
     stop: Stop,
-    /// The newest catalog up to the target.
+    /// The newest catalog (the list of leases, users, roles and clients) at or before the restore target.
     pub(super) newest: BackupCatalog,
     at: Position,
-    /// What is known about the users in `newest`, from the name of the file that holds that catalog. A full backup's name has no
-    /// digest of users, so the digest is taken from the change file that follows it.
+    /// What the file names say about the users in `newest`. It comes from the name of the file that holds that catalog. A full
+    /// backup's name has no digest of users, so its digest comes from the change file that follows it.
     users: Users,
-    /// The leases at the end of the file that contains the target.
+    /// The leases from a catalog that is too late to be used for the restore target. It is normally the catalog at the end of
+    /// the file that contains the target.
     pub(super) later_leases: Option<Vec<BackupLease>>,
-    /// The digests of the users, one from each change file that covers the target and during which the users did not change.
+    /// The digests of the users at the restore target. Each comes from a change file that covers the target, and during which
+    /// the users did not change.
     stable_digests: Vec<Option<u64>>,
     /// The last position, up to the target, at which the users are known.
     pub(super) last_known: Position,
-    /// The files of release 0.1.3 during which the users changed. That release does not mark such a change in the file's name.
+    /// The change files during which the users changed, although their names do not say so. Release 0.1.3 writes such files.
     pub(super) unmarked: Vec<ChangeFile>,
 }
 
@@ -44,7 +46,8 @@ impl Catalogs {
         }
     }
 
-    /// Records an intact file, and its catalog if it has one.
+    /// Updates what is known about users and leases from a change file that was read without error. `catalog` is the file's
+    /// catalog, if it has one.
     pub(super) fn add(&mut self, file: &ChangeFile, catalog: Option<BackupCatalog>) {
         let users = file.mark.users();
         if self.users.digest.is_none() && file.from == self.at && !users.may_differ {
@@ -75,14 +78,15 @@ impl Catalogs {
     /// Whether it is certain that the users in `newest` are those that the cluster had at the target.
     pub(super) fn are_certain(&self) -> bool {
         let is_exact = self.at.revision == self.stop.revision && !matches!(self.stop.target, Target::Time(_));
-        // Check that the digest matches that of `newest`. A newer catalog may have been in a lost file, even if other files have
-        // all of that file's changes.
+        // A file that covers the target counts only if its digest of users matches that of `newest`. The users could have
+        // changed in a lost file, and its catalog is then missing even if other files have all its changes.
         let is_same = |digest: &Option<u64>| digest.is_none() || *digest == self.users.digest;
         self.users != Users::UNKNOWN && (is_exact || self.stable_digests.iter().any(is_same))
     }
 }
 
-/// Whether both catalogs give the same callers access to the same keys.
+/// Whether two catalogs have the same access control: the same clients, users, roles and authentication setting. Users and roles
+/// are ignored if authentication is off and there are no clients.
 pub(super) fn protect_alike(one: &BackupCatalog, other: &BackupCatalog) -> bool {
     let is_open = !one.auth_enabled && one.clients.is_empty();
     (one.auth_enabled, &one.clients) == (other.auth_enabled, &other.clients)

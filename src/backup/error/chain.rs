@@ -37,7 +37,7 @@ pub enum Why {
 }
 
 impl Why {
-    /// The name in JSON, which must stay stable.
+    /// Returns the code for this reason in JSON output. The codes must stay stable.
     pub fn code(self) -> &'static str {
         match self {
             Self::Unwritten => "no_changes",
@@ -129,8 +129,8 @@ fn and_next(next: Option<Position>) -> String {
     next.map(|next| format!(", and the next one is {}", describe(first(next)))).unwrap_or_default()
 }
 
-/// Returns the earliest position that `--at` can restore from a chain whose full backup is at `base`. It has the same revision,
-/// and the time of the next whole second.
+/// Returns the earliest position that `--at` can restore from a chain whose full backup is at `base`. That is `base` with its
+/// time advanced to the next whole second.
 pub fn first(base: Position) -> Position {
     Position { time_ms: (base.time_ms + 1).next_multiple_of(1000), ..base }
 }

@@ -71,7 +71,7 @@ pub enum StorageError {
     Retention(Box<StorageError>),
 }
 
-/// Why one request to a store failed.
+/// Why one request to an S3 store failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
     #[error("{0}")]
@@ -112,7 +112,7 @@ impl Failure {
         matches!(self, Self::Refused { status: 404, code, .. } if code != "NoSuchBucket")
     }
 
-    /// Whether the store has no space, or the bucket is over its quota. Stores have many codes for that.
+    /// Whether the S3 store has no space, or the bucket is over its quota. Different stores report that with different error codes.
     pub fn is_full(&self) -> bool {
         let Self::Refused { status, code, message } = self else { return false };
         *status == 507
@@ -125,8 +125,8 @@ impl Failure {
         matches!(self, Self::Refused { code, .. } if code == "InvalidObjectState")
     }
 
-    /// Whether the response comes from a reverse proxy that cannot reach its store. The store itself would
-    /// send an error code.
+    /// Whether the response seems to come from a reverse proxy that cannot reach the S3 store behind it. Such a response has
+    /// status 404 or 5xx, but lacks the S3 error code that the store itself would send.
     pub fn is_without_store(&self) -> bool {
         matches!(self, Self::Refused { status: 404 | 500.., code, .. } if code.is_empty())
     }
@@ -170,7 +170,7 @@ impl Failure {
 }
 
 impl StorageError {
-    /// The failure of the request, if that is the cause.
+    /// Returns why the request to the S3 store failed, or `None` if this error is not about such a request.
     pub fn failure(&self) -> Option<&Failure> {
         match self {
             Self::Request { failure, .. } => Some(failure),

@@ -8,8 +8,8 @@ use super::{Parsed, parse, write};
 
 const READY: &str = "the rows of a file wait for nothing";
 
-/// Checks that a file is either refused, or has only keys with its prefix and keeps its content when it is
-/// exported again.
+/// Parses `input` as an export file, and returns whether it is valid. For a valid file, asserts that all keys have the file's
+/// prefix, and that exporting them again keeps the same content.
 pub fn export_file(input: &[u8]) -> bool {
     let Ok(Parsed { prefix, rows, .. }) = parse(input) else { return false };
     let export = write(&prefix, rows).now_or_never().expect(READY).expect("a small file can be exported");

@@ -1,7 +1,7 @@
-//! Takes the full backup with which a chain begins.
+//! Starts a backup chain by taking its full backup.
 //!
-//! The changes after that backup are already stored while the backup is being uploaded, because the cluster may compact them
-//! before a long upload ends.
+//! Later changes are stored in parallel with the upload of the full backup. Otherwise, the cluster might compact them before a
+//! long upload ends.
 
 use aspen_client::BackupBody;
 use aspen_model::clock::SECOND_MS;
@@ -30,13 +30,13 @@ pub(super) async fn start_chain(
     job.throttle_full_backups().await;
     let mut body = client.backup_as(*format, None).await?;
     let (header, front) = read_header(&mut body).await?;
-    // Read the cluster's clock. The node chose the backup's revision before it sent the header, so the backup has no write that
-    // is later than this reading.
+    // Read the cluster's clock, to give the backup a time. The node chose the backup's revision before it sent the header, so
+    // every write in the backup happened before this reading.
     let (poll, clock) = job.poll(header.revision).await?;
     let cluster_id = header.origin.cluster_id.ok_or(StorageError::NoCluster)?;
     let mut at = clock.position(header.revision, poll.reading);
-    // If the poll was slow, the backup's revision may no longer have been the newest at the poll's time. The time of the next
-    // revision then shows until when it was the newest.
+    // If the poll was slow, a newer revision may have been written before the clock was read. In that case, move the backup's
+    // time back to when the next revision was written.
     let next_ms = poll
         .time_ms(at.revision.next())
         .filter(|ms| ms + SECOND_MS > before.reading.ms && clock.is_certain());
@@ -77,12 +77,12 @@ pub(super) async fn start_chain(
     Ok(writer)
 }
 
-/// Fails if the local disk has less free space than the current chain's full backup takes. Another full backup would then
-/// probably fill the disk, which would end the current chain too.
+/// Fails if backups go to a local disk whose free space is less than the size of the current chain's full backup. Another full
+/// backup would probably fill that disk, which would end the current chain too.
 pub(super) fn ensure_space(job: &Job<'_>, current: ChainId) -> Result<(), StorageError> {
     if let Destination::File(base) = job.base(current)
         && let (Ok(last), Ok(disk)) = (base.metadata(), rustix::fs::statvfs(&base))
-        // Some network file systems report no size at all.
+        // Skip the check if the file system reports a total size of 0, as some network file systems do.
         && disk.f_blocks > 0
         && disk.f_bavail.saturating_mul(disk.f_frsize) < last.len()
     {
@@ -96,7 +96,8 @@ pub(super) fn ensure_space(job: &Job<'_>, current: ChainId) -> Result<(), Storag
     Ok(())
 }
 
-/// Returns the header, which has the revision for the chain's name, and the bytes that were read for it.
+/// Reads `body` until the backup's header is decoded. Returns the header and all bytes read so far. The header has the revision
+/// that goes into the chain's name.
 async fn read_header(body: &mut BackupBody) -> Result<(BackupHeader, Bytes), Error> {
     let address = body.address().clone();
     let bad = |source| Error::BadTransfer { address: address.clone(), source };
@@ -112,7 +113,7 @@ async fn read_header(body: &mut BackupBody) -> Result<(BackupHeader, Bytes), Err
     Err(bad(decoder.finish().expect_err("a backup without a header is incomplete")))
 }
 
-/// Removes what an incomplete backup has stored.
+/// Removes the data of the unfinished backup in `upload`, if there is one. Prints a note if the upload cannot be aborted.
 pub(super) async fn discard(job: &Job<'_>, upload: &mut Option<Output>) {
     if let Some(output) = upload.take()
         && !output.discard().await

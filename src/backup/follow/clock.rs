@@ -13,8 +13,8 @@ use tokio::time::Instant;
 /// How far the clock readings from two members may differ. Each member's time is within a second of the cluster's median time.
 pub(super) const SKEW_MAX_MS: u64 = 2_500;
 
-/// Time for which readings must agree with each other before they replace a trusted reading that they contradict. A member that
-/// has just started can answer with its own wrong clock for some seconds.
+/// A clock reading that contradicts the trusted reading is accepted only after further readings have agreed with it for this
+/// long. The delay is needed because a member that has just started can report its own, wrong time for some seconds.
 const DOUBT_MS: u64 = 15_000;
 
 /// A member's clock time, which it read between the local instants `sent` and `received`.
@@ -51,13 +51,13 @@ fn continued(ms: u64, from: Instant, to: Instant) -> u64 {
     u64::try_from(time.saturating_sub(from.saturating_duration_since(to)).as_millis()).unwrap_or(u64::MAX)
 }
 
-/// How a reading relates to the trusted ones.
+/// How a new clock reading compares with the time that the last trusted reading predicts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Trend {
     Steady,
     Ahead,
     Behind,
-    /// The cluster's clock has jumped, and this is the first reading after the jump that is trusted.
+    /// The cluster's clock has jumped. Readings have confirmed the jump for `DOUBT_MS`, so this reading is now trusted.
     Set,
 }
 
@@ -75,7 +75,7 @@ impl Clock {
         Self { trusted, doubted: None, trend: Trend::Steady }
     }
 
-    /// The latest time that the cluster's clock can show at an instant.
+    /// An upper bound on the cluster's time at the local `instant`, extrapolated from the trusted reading.
     pub(super) fn ms_at(self, instant: Instant) -> u64 {
         self.trusted.max_ms_at(instant)
     }
@@ -85,8 +85,9 @@ impl Clock {
         self.doubted.is_none()
     }
 
-    /// Pairs `revision`, which was the cluster's newest at the last `reading`, with its time. The time is that of the reading if
-    /// it is trusted, and is estimated otherwise.
+    /// Returns `revision` together with a time at which it was the cluster's newest revision. `reading` must be the last clock
+    /// reading, taken together with `revision`. Its time is used if it is trusted. Otherwise, the time is estimated from the
+    /// last trusted reading.
     pub(super) fn position(self, revision: Revision, reading: Reading) -> Position {
         Position { revision, time_ms: if self.is_certain() { reading.ms } else { self.ms_at(reading.sent) } }
     }

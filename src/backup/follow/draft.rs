@@ -24,15 +24,15 @@ pub(super) struct Draft {
     pub(super) users: Users,
     pub(super) witness: Option<Witness>,
     pub(super) catalog: Option<Catalog>,
-    /// Whether the time of the file's last revision is unknown, so that the revision may have been written after the time of `to`.
+    /// Whether the time of the file's last revision is unknown. If so, that revision may have been written later than `to.time_ms`.
     pub(super) ends_in_hole: bool,
     /// Whether the file reaches the revision that the cluster had when it was last polled, so that no further file is needed for now.
     pub(super) is_complete: bool,
 }
 
 impl Draft {
-    /// Returns the draft of a provisional file from `from` to `to`. Such a file declares that the times of its changes and the
-    /// cluster's users are unknown.
+    /// Returns the draft of a provisional file from `from` to `to`. A provisional file saves changes without their exact times,
+    /// and without information about the cluster's users.
     pub(super) fn between(chain: ChainId, from: Position, to: Position) -> Self {
         Self {
             chain,
@@ -55,7 +55,8 @@ impl Draft {
         self.to.revision > self.from.revision || (self.is_complete && (self.catalog.is_some() || ends_hole))
     }
 
-    /// The file's name, and its bytes as they are stored.
+    /// Encodes the change file, and encrypts it if there are `recipients`. Returns the description from which the file's name is
+    /// built, and the bytes to store.
     pub(super) fn encode(
         &self,
         pending: &VecDeque<Pending>,

@@ -1,13 +1,14 @@
-//! Deletes the old backup chains that `--keep` no longer keeps.
+//! Deletes old backup chains, as `--keep` requires.
 //!
 //! # Invariants
+//!
 //! - Chains are ordered by revision, not by time, because a clock may have been corrected. A chain's time can save it from
 //!   deletion, but never causes its deletion.
-//! - Only entire chains are deleted, and only those of the same cluster that come before the current chain. The current chain's
-//!   files are verified first.
+//! - Only entire chains are deleted. They must belong to the same cluster as the current chain, and be older than it. The
+//!   current chain's files are verified first.
 //! - A chain that cannot be restored to its end does not count toward `--keep`.
-//! - A series of short chains, as after several restores, does not push out the long chains, and the number of short chains
-//!   stays limited.
+//! - Several restores of the cluster can leave a series of short chains. These do not cause the deletion of the long chains, and
+//!   their number stays limited.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -24,11 +25,12 @@ use crate::retention;
 /// cluster, an instance writes a file each minute.
 const ACTIVE_MS: u64 = 5 * 60_000;
 
-/// Beyond the chains that `--keep` keeps, some recent chains are spared from deletion: at most `--keep` plus this many. They are
-/// needed because a restore of the cluster splits the period of one chain between two chains.
+/// Some recent chains are spared from deletion although `--keep` does not cover them. At most `--keep` plus this many are
+/// spared. Each restore of the cluster starts a new chain early, so without them, the kept chains would cover a shorter period.
 const SPARED_EXTRA_COUNT: usize = 2;
 
-/// The number of files in a directory above which the command warns. A listing of S3 fails at twice as many.
+/// The command warns if the chains in a directory have more change files than this. Listing a directory on S3 fails at twice
+/// this number.
 const FILES_WARNING_COUNT: usize = 500_000;
 
 /// Deletes old chains so that `--keep` chains remain, including the chain `current`. `end` is the position up to which that
@@ -38,8 +40,8 @@ pub(super) async fn apply(job: &Job<'_>, current: ChainId, end: Position) -> Res
     let mut files: usize = chains.iter().map(|chain| chain.changes.len()).sum();
     let mut refusal = None;
     let Settings { keep, full_every, ref recipients, .. } = job.settings;
-    // If this command has not stored a file yet, as when it starts on a full store, recent chains get no extra protection.
-    // `--keep` alone then decides what is deleted.
+    // Do not spare recent chains from deletion until this command has stored a file, because the store may be full. Until then,
+    // `--keep` alone decides what is deleted.
     let full_every = if job.has_stored.get() { full_every } else { Duration::ZERO };
     let rule =
         Rule { keep, full_every, recipients: recipients.digest(), is_sound: &|chain| job.is_sound(chain) };
@@ -90,8 +92,8 @@ pub(super) fn expired<'c>(
     let complete = chains.iter().rev().filter(is_older).filter(|chain| is_sound(chain));
     let mut kept = std::iter::once(current).chain(complete.map(|chain| chain.id));
     let Some(oldest_kept) = kept.nth(keep as usize - 1) else { return Vec::new() };
-    // Keep a chain that another instance of the command still writes, if that instance cannot switch to the current chain: it is
-    // still uploading its full backup, or encrypts to other keys.
+    // Keep a chain if another instance of the command is still writing it, and cannot switch to the current chain. An instance
+    // cannot switch while it uploads its full backup, or if it encrypts to other keys.
     let is_in_use = |chain: &Chain| {
         chain.changes.iter().max_by_key(|file| file.to).is_some_and(|last| {
             let is_apart = chain.base.is_none() || !chain.has_recipients(recipients);
@@ -109,7 +111,8 @@ pub(super) fn expired<'c>(
     expired
 }
 
-/// Deletes the changes of a chain whose full backup has failed. If that fails too, `--keep` deletes them later.
+/// Deletes the change files of a chain whose full backup has failed. Errors are ignored, because `--keep` deletes any leftover
+/// files later.
 pub(super) async fn remove_failed(job: &Job<'_>, id: ChainId) {
     let chains = chain::list(&job.settings.directory).await.unwrap_or_default();
     if let Some(chain) = chains.iter().find(|chain| chain.id == id && chain.base.is_none()) {

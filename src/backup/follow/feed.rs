@@ -1,7 +1,8 @@
-//! The changes that a watch has delivered and that are not stored yet.
+//! Receives the cluster's changes from a watch, and buffers them until they are stored.
 //!
 //! # Invariants
-//! - It holds complete revisions in their order, and at most one revision more than `PENDING_MAX_BYTES`.
+//!
+//! - The buffer holds only complete revisions, in order. It exceeds `PENDING_MAX_BYTES` by at most one revision.
 //! - Every wait can be cancelled without losing a change.
 
 use std::collections::VecDeque;
@@ -16,12 +17,13 @@ use tokio::time::{Instant, timeout_at};
 /// received, and they wait in the cluster's history.
 const PENDING_MAX_BYTES: usize = 8 * 1024 * 1024;
 
-/// Time for the watch to deliver changes that the cluster is known to have. If no change arrives, the watch's member is probably
-/// cut off from the cluster, and the watch is reopened on the member that last answered a request.
+/// The initial stall timeout: how long to wait for the watch to deliver changes that the cluster is known to have. If nothing
+/// arrives, the member that serves the watch is probably cut off from the cluster. The watch is then reopened on the member that
+/// last answered a request.
 const STALL_MIN_MS: u64 = 1_000;
 
-/// The stall timeout doubles up to this limit while nothing arrives, because one revision can delete a
-/// million keys.
+/// The longest stall timeout. The timeout doubles each time that the watch delivers nothing, because one revision can delete a
+/// million keys, and then takes long to arrive.
 const STALL_MAX_MS: u64 = 512_000;
 
 pub(super) struct Pending {
@@ -38,7 +40,7 @@ pub(super) struct Feed {
     pending: VecDeque<Pending>,
     bytes: usize,
     stall_ms: u64,
-    /// Why the watch has ended. The changes before that are still to be stored.
+    /// The error that ended the watch. Changes that arrived before the error must still be stored.
     pub(super) failure: Option<ClientError>,
 }
 
@@ -72,7 +74,9 @@ impl Feed {
         }
     }
 
-    /// Receives the changes up to a revision that the cluster has, or as many as arrive in time.
+    /// Receives changes up to `revision`, which the cluster is known to have. Returns earlier if the stall timeout expires, the
+    /// buffer is full, or the watch fails. If the watch has delivered nothing by the timeout, it is closed so that it will be
+    /// reopened, and the timeout doubles.
     pub(super) async fn reach(&mut self, revision: Revision) {
         let before = self.seen;
         self.receive(revision, Instant::now() + Duration::from_millis(self.stall_ms)).await;

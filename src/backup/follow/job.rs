@@ -43,7 +43,7 @@ pub struct Settings<'s> {
 
 /// What the command prints.
 pub enum Line<'l> {
-    /// What has happened to a chain.
+    /// Something has happened to a backup chain. `event` says what, such as `started` or `deleted`.
     Event {
         event: &'l str,
         chain: PathBuf,
@@ -68,9 +68,11 @@ impl<E: Into<Error>> From<E> for Halt {
 
 pub(super) struct Job<'j> {
     pub(super) settings: Settings<'j>,
-    /// Whether the operator has asked for a chain that has not been started yet.
+    /// Whether the operator has asked for a new chain, with `--new-chain` or SIGUSR1. It is cleared once that chain's full
+    /// backup is stored.
     pub(super) wants_new_chain: Cell<bool>,
-    /// The chains in which the scrub has read a corrupt or unreadable file. A listing of the directory does not show such a fault.
+    /// The chains in which the scrub (the background check of stored files) has found a corrupt or unreadable file. They are
+    /// remembered here because a directory listing does not show such a fault.
     pub(super) broken: RefCell<BTreeSet<ChainId>>,
     poller: Poller,
     clock: Cell<Option<Clock>>,
@@ -131,9 +133,9 @@ impl<'j> Job<'j> {
         Ok(file)
     }
 
-    /// Whether the command retries after this error, instead of exiting. A refusal of the credentials is permanent, because they
-    /// are read only once. Any other failure of the store counts as a temporary outage once a file has been stored, because that
-    /// proves the arguments right.
+    /// Whether the command retries after this error, instead of exiting. It exits if the store refuses the credentials, because
+    /// it reads them only once, so a retry cannot help. Once a file has been stored, the arguments are known to be right, so any
+    /// other failure of the store is retried as a temporary outage.
     pub(super) fn outlasts(&self, error: &Error) -> bool {
         match error {
             Error::Client(error @ ClientError::OtherCluster { .. }) => error.is_outage(),
@@ -149,12 +151,12 @@ impl<'j> Job<'j> {
         }
     }
 
-    /// Whether no fault of a chain is known.
+    /// Whether a chain has no known fault: its listing shows it to be intact, and no corrupt or unreadable file was found in it.
     pub(super) fn is_sound(&self, chain: &Chain) -> bool {
         chain.is_intact() && !self.broken.borrow().contains(&chain.id)
     }
 
-    /// The full backup of a chain.
+    /// Returns the location of a chain's full backup.
     pub(super) fn base(&self, id: ChainId) -> Destination {
         self.settings.directory.join(&chain::base_name(id, self.settings.recipients.any()))
     }

@@ -17,17 +17,17 @@ use super::clock::Reading;
 /// need not send an unchanged catalog again.
 pub(super) type Catalog = (u32, Rc<BackupCatalog>);
 
-/// The results of one poll of the cluster. They come from linearizable reads, made in the order of the fields. So `revision`
-/// includes every write that was acknowledged before the clock time in `reading`.
+/// The results of one poll of the cluster. The fields are fetched in order, by linearizable reads. So `revision` includes every
+/// write that was acknowledged before the clock time in `reading`.
 pub(super) struct Poll {
     pub(super) reading: Reading,
     pub(super) revision: Revision,
-    /// The times of the revisions. Below cluster version 4, the log has none.
+    /// When each revision was written. It is `None` below cluster version 4, where the log records no times.
     pub(super) times: Option<RevisionTimesForm>,
     /// The leases, users, roles and clients. A node of release 0.1.2 serves no catalog.
     pub(super) catalog: Option<Catalog>,
-    /// How often users, roles and clients have been changed. Unlike a comparison of catalogs, this count also reveals a change
-    /// that was undone again.
+    /// A counter of the changes to users, roles and clients. Comparing two counts also reveals a change that was later reverted,
+    /// which comparing two catalogs would miss.
     pub(super) users: u64,
 }
 
@@ -38,9 +38,9 @@ impl Poll {
         self.times.as_ref()?.time_ms(revision)
     }
 
-    /// Returns the last revision for which this poll has the time. That is the cluster's revision, unless the list of times was
-    /// truncated. A truncated list with only one span of revisions is not treated as a limit, because that span may hold only
-    /// revisions that are already stored.
+    /// Returns the revision up to which changes can be stored with this poll. Normally, that is the cluster's revision. If the
+    /// node truncated the list of revision times, it is the last revision in that list. A truncated list with only one span of
+    /// revisions sets no limit: that span may be stored already, so the chain could not advance.
     pub(super) fn reach(&self) -> Revision {
         let cut = self
             .times
@@ -75,9 +75,9 @@ impl Poller {
         }
         let catalog = self.catalog(client).await?;
         let users = match client.auth_revision().await {
-            // A node of release 0.1.3 tells only root how often the users have changed, so use a checksum of the users in place
-            // of that count. If the refusal instead means that the caller may not back up the cluster at all, the watch will
-            // report that.
+            // A node of release 0.1.3 gives the count of user changes only to root. So use a checksum of the users, roles and
+            // clients in place of the count. The refusal may also mean that the caller is not allowed to back up the cluster at
+            // all, but the watch reports that case.
             Err(ClientError::NotUnderstood { status: 400 | 401 | 403, .. }) => {
                 let mut users =
                     catalog.as_ref().map(|(_, all)| BackupCatalog::clone(all)).unwrap_or_default();
@@ -100,7 +100,7 @@ impl Poller {
     }
 }
 
-/// Returns `None` if the node is of a release that lacks the route.
+/// Maps an `unknown_path` error to `Ok(None)`. That error means that the node's release does not have the requested endpoint.
 fn if_served<T>(result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
     match result {
         Err(error) if error.code() == "unknown_path" => Ok(None),

@@ -1,9 +1,10 @@
-//! Checks that the chain which is being written can still be restored. It lists the files often, and reads
-//! their content slowly.
+//! The scrub checks, in the background, that the backup chain being written can still be restored. It lists the chain's files
+//! often, and reads their content at a low rate.
 //!
 //! # Invariants
-//! - It needs no secret key, because the names have the sizes and checksums.
-//! - A store that does not answer proves nothing.
+//!
+//! - The scrub needs no decryption key, because the file names contain the sizes and checksums.
+//! - An unresponsive store never counts as a fault of the chain.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -23,8 +24,8 @@ use crate::error::storage::{Failure, StorageError};
 /// because S3 charges for each thousand listed files.
 const LIST_PAUSE_MIN_MS: u64 = 10_000;
 
-/// Longest pause between two listings of the chain's files. A fault is then found within a minute, including the time for the
-/// listings and for the second listing that confirms the fault.
+/// Longest pause between two listings of the chain's files. It is chosen so that a missing or truncated file is detected within
+/// a minute. That minute includes the listings themselves, and the repeated listing that confirms the fault.
 const LIST_PAUSE_MAX_MS: u64 = 40_000;
 
 /// Pause before a second listing, which must confirm a fault that the first listing has shown. Some stores list a new object
@@ -34,7 +35,7 @@ const CONFIRM_PAUSE_MS: u64 = 3_000;
 /// The rate at which files are read.
 const READ_BYTES_PER_S: f64 = 4.0 * 1024.0 * 1024.0;
 
-/// Pause after each file.
+/// Pause after reading each file of the chain.
 const FILE_PAUSE_MS: u64 = 100;
 
 /// After a pass that reads all of the chain's files, the scrub waits this many times as long as the pass took, within the limits
@@ -43,14 +44,14 @@ const PASS_PAUSE_FACTOR: u32 = 50;
 const PASS_PAUSE_MIN: Duration = Duration::from_secs(15);
 const PASS_PAUSE_MAX: Duration = Duration::from_secs(12 * 3_600);
 
-/// Longest pause before new files are read for the first time.
+/// Longest pause before the scrub looks for newly stored files and verifies them.
 const NEW_FILES_PAUSE_MAX: Duration = Duration::from_secs(600);
 
 /// A fault, and the last position that can be restored in spite of it.
 pub(super) type Break = (End, Option<Position>);
 
-/// Runs until it finds a fault in a chain, and returns that fault. The writer has stored all files up to
-/// `end`.
+/// Checks the stored files of chain `id` until it finds a fault, and returns that fault. `end` is the position up to which the
+/// writer has stored all files.
 pub(super) async fn run(job: &Job<'_>, id: ChainId, end: &Cell<Position>) -> Break {
     tokio::select! {
         found = keep_listing(job, id, end) => found,
@@ -150,8 +151,9 @@ async fn verify(
         (Ok(()), _) if file.mark.allows(sum) => return Ok(None),
         (Ok(()), _) => End::Corrupt(name),
         (Err(error), _) if error.failure().is_some_and(Failure::is_archived) => End::Archived,
-        // A store or file system that has its own checksums reports corruption as an internal error of one file. So count the
-        // file as corrupt if another file, the seal, can be read, and this file then fails again.
+        // A store or file system with its own checksums reports a corrupt file as an internal error. To tell that from a general
+        // outage, read another file of the chain, the seal. If that works and this file then fails again, count this file as
+        // corrupt.
         (Err(error), Some(seal)) if is_internal(&error) => {
             seal.read(async |_: &[u8]| {}).await?;
             if !stored.read(async |_: &[u8]| {}).await.is_err_and(|error| is_internal(&error)) {
@@ -162,8 +164,9 @@ async fn verify(
         (Err(error), _) => return Err(error),
     };
     job.broken.borrow_mut().insert(chain.id);
-    // Mark the chain as broken by deleting its seal, a file that no restore needs. Other instances and later runs of the command
-    // then see the fault too. Unlike writing a file, this works even if the store is full.
+    // Mark the chain as broken by deleting its seal, the file that records the full backup's checksum. No restore needs that
+    // file. Other instances and later runs of the command see that it is missing, and so learn of the fault. Unlike writing a
+    // marker file, this works even if the store is full.
     if let Some(seal) = seal {
         seal.delete().await.ok();
     }

@@ -1,13 +1,14 @@
 //! Decides what the next change file of a backup chain contains. It opens no socket or file, and reads no clock.
 //!
 //! # Invariants
+//!
 //! - From cluster version 4 on, each revision is stored with its time from the cluster's log, or else in a file that is marked
 //!   as having no times.
-//! - A file takes its end time from a reading of the cluster's clock only if that reading is trusted, and the file has all
-//!   changes up to that time.
-//! - The users count as known at a position only if the polls of the cluster before and after that position have found the same users.
-//! - The chain's end advances only once a file is stored, so an upload may fail at any point. If the file of a failed upload
-//!   appears nevertheless, the next file overlaps it.
+//! - A reading of the cluster's clock becomes a file's end time only if the reading is trusted, and the file has all changes up
+//!   to that time.
+//! - A file records the cluster's users as known at a position only if the polls before and after that position found the same users.
+//! - The chain's end advances only once a file is stored, so an upload may fail at any point. If a failed upload has stored its
+//!   file after all, the next file overlaps that file.
 
 use std::collections::VecDeque;
 use std::io;
@@ -24,12 +25,12 @@ use super::poll::Poll;
 use crate::chain::mark::{Kind, USERS_MODULUS, Users, Witness};
 use crate::chain::{Chain, ChangeFile};
 
-/// How far a chain's end time may be ahead of the cluster's clock before the chain is ended. The times in a chain cannot go
-/// back, so the period until the clock catches up cannot be restored by time.
+/// A chain is ended if its end time is more than this far ahead of the cluster's clock. Times in a chain never decrease, so
+/// changes made until the clock catches up could not be restored by time.
 const AHEAD_MAX_MS: u64 = 30_000;
 
-/// How much earlier than the chain's end time a new revision's time may be, and still be believed. It can be earlier because the
-/// leader dates a write with the start of the second in which it proposes the write, and commits it later.
+/// A new revision's time is accepted even if it is up to this much earlier than the chain's end time. Such a time is normal: the
+/// leader stamps a write when it proposes it, rounded down to a second, but the write commits later.
 const EARLY_MAX_MS: u64 = 6_000;
 
 /// Why a chain cannot be continued.
@@ -58,12 +59,13 @@ pub(super) struct Tail {
     pub(super) end: Position,
     pub(super) clock: Clock,
     witness: Option<Witness>,
-    /// Whether the time of the chain's last revision is unknown, so that the revision may have been written after the time in `end`.
+    /// Whether the time of the chain's last revision is unknown. If so, that revision may have been written later than `end.time_ms`.
     is_in_hole: bool,
-    /// The times that the cluster reports for revisions up to this one are ignored. The cluster's clock may have been behind
-    /// when they were written, and the times in the log do not advance while it is behind.
+    /// For revisions up to this one, ignore the write times that the cluster reports. Those revisions may have been written
+    /// while the cluster's clock was behind. The times in the log stand still during such a period, so they would be wrong.
     untimed_through: Revision,
-    /// The digest of the users at the chain's end. It is `None` if they are unknown, or have changed since then.
+    /// A digest of the cluster's users at the chain's end. It is `None` if those users are unknown, or if a later poll has found
+    /// them changed.
     users: Option<u64>,
     /// The counts of user changes that the last two polls returned, the newer one first.
     polled_users: [Option<u64>; 2],
@@ -73,8 +75,8 @@ pub(super) struct Tail {
 }
 
 impl Tail {
-    /// Creates the tail of a new chain. `users` is the cluster's count of user changes, from a poll before the chain's full
-    /// backup was made.
+    /// Creates the state for appending to a new chain. `users` is the cluster's count of user changes, polled before the chain's
+    /// full backup was made.
     pub(super) fn new(id: ChainId, clock: Clock, users: u64) -> Self {
         Self {
             id,
@@ -89,8 +91,8 @@ impl Tail {
         }
     }
 
-    /// Creates the tail of a stored chain, or returns why the chain cannot be continued. `users` is the cluster's count of user
-    /// changes, from a poll that was just made.
+    /// Creates the state for appending to a chain that is already stored, or returns why that chain cannot be continued. `users`
+    /// is the cluster's count of user changes, from a poll that was just made.
     pub(super) fn resume(chain: &Chain, recipients: u64, clock: Clock, users: u64) -> Result<Self, End> {
         if !chain.is_intact() {
             return Err(End::Incomplete);
@@ -137,8 +139,8 @@ impl Tail {
         Ok(())
     }
 
-    /// Whether the users changed between the last two polls. Only another poll can then show which users the
-    /// last poll's revision had.
+    /// Whether the cluster's users changed between the last two polls. If so, it is unknown which users existed at the last
+    /// poll's revision, and another poll is needed to find out.
     pub(super) fn are_users_changing(&self) -> bool {
         self.polled_users[0] != self.polled_users[1]
     }
@@ -160,8 +162,8 @@ impl Tail {
         let is_complete = turn.is_none() && revision >= poll.revision;
         let is_dated = is_complete && self.clock.is_certain();
         let reading_ms = match is_hole {
-            // The poll's revision may have been written after the member read its clock. So use the latest time at which the
-            // reply can have arrived, rounded up to a second.
+            // The poll's revision may have been written after the member read its clock, so that reading may be too early. Use
+            // an upper bound instead: the cluster's estimated time when the reply arrived, rounded up to a second.
             true => self.clock.ms_at(poll.reading.received).next_multiple_of(SECOND_MS),
             false => poll.reading.ms,
         };
@@ -181,8 +183,8 @@ impl Tail {
         }
     }
 
-    /// Drafts a provisional file with the last changes of a cluster that does not answer, and may never
-    /// answer again.
+    /// Plans a provisional file, which saves the pending changes with estimated times. It is used when the cluster does not
+    /// answer a poll, and may never answer again.
     pub(super) fn provisional(&self, pending: &VecDeque<Pending>, seen: Revision, now: Instant) -> Draft {
         let times_ms: Vec<_> = pending.iter().map(|it| self.clock.ms_at(it.received)).collect();
         let time_ms = times_ms.last().copied().unwrap_or(self.clock.ms_at(now));
@@ -194,8 +196,8 @@ impl Tail {
         assert!(file.from == self.end && file.is_final(), "a chain is continued from its end");
         (self.end, self.witness, self.is_in_hole) = (file.to, draft.witness, draft.ends_in_hole);
         self.users = draft.users.digest;
-        // Remember the catalog (leases, users and roles) as stored only if the file's name has a digest of the users. A reader
-        // does not take the users from any other file.
+        // Treat the catalog (leases, users and roles) as stored only if the file's name contains a digest of the users. Readers
+        // of the chain ignore the users in a file without that digest, so the catalog must then be stored again.
         if let (Some((checksum, _)), Some(_)) = (&draft.catalog, self.users) {
             self.checksum = Some(*checksum);
         }

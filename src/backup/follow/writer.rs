@@ -19,16 +19,17 @@ use super::tail::{End, Tail};
 use crate::chain::ChangeFile;
 use crate::chain::mark::Kind;
 
-/// Time between two polls of the cluster. A change should be stored within ten seconds, and this interval leaves most of that
-/// time for a failover and an upload.
+/// Time between two polls of the cluster. The goal is to store each change within ten seconds, and this interval leaves most of
+/// that time for a failover and an upload.
 const ROUND_MS: u64 = 3_000;
 
-/// How long the writer waits for the reply to a poll before it stores the changes that it has in a provisional file. The cluster
-/// may never answer again.
+/// If a poll gets no reply for this long, the writer saves the changes received so far in a provisional file, which lacks their
+/// exact times. It does not wait longer, because the cluster may never answer again.
 const POLL_WAIT_MS: u64 = 4_000;
 
-/// For this long after a successful poll has been fully stored, changes from the watch may be stored even if the next poll
-/// fails. After that, the watch may have reconnected to a cluster that was rolled back.
+/// How long after a successful poll the writer may store changes from the watch without another poll. It applies only once all
+/// changes up to that poll are stored. Later changes need a new poll, because the watch may have reconnected to a cluster that
+/// was rolled back.
 const FRESH_MS: u64 = 10_000;
 
 const _: () = assert!(ROUND_MS + POLL_WAIT_MS < FRESH_MS);
@@ -37,10 +38,10 @@ const _: () = assert!(ROUND_MS + POLL_WAIT_MS < FRESH_MS);
 /// during its period.
 const IDLE_MAX_MS: u64 = 60_000;
 
-/// Pause after a round that failed, or that found changed users.
+/// Pause before the writer polls again, after an error or after a poll has found that the cluster's users changed.
 const RETRY_PAUSE_MS: u64 = 500;
 
-/// Time to store the last changes when a chain is closed.
+/// Timeout for storing the last changes when a chain is closed.
 const CLOSE_TIMEOUT_MS: u64 = 5_000;
 
 pub(super) struct Writer {
@@ -52,11 +53,11 @@ pub(super) struct Writer {
     /// Whether a new chain must be started at once. This chain is then written only until the new one can be restored.
     pub(super) is_to_be_replaced: bool,
     feed: Feed,
-    /// Until when changes may be stored without a poll.
+    /// Until this instant, changes from the watch may be stored even if the cluster does not answer a poll. See `FRESH_MS`.
     fresh_until: Instant,
     /// When the next poll is due.
     due: Instant,
-    /// When a file is written even without changes.
+    /// When the next change file is due. From then on, a file is written even if nothing has changed.
     file_due: Instant,
     /// The last instant at which the chain was known to have all of the cluster's changes. It is cleared when it is reported to
     /// the cluster.
@@ -88,7 +89,8 @@ impl Writer {
         }
     }
 
-    /// Stores the changes up to now, if that is possible in a short time.
+    /// Tries for up to `CLOSE_TIMEOUT_MS` to store all changes up to now, and then announces that the chain is closed. Warns if
+    /// some changes may be missing.
     pub(super) async fn close(&mut self, job: &Job<'_>) {
         self.complete_at = None;
         let catch_up = async {
@@ -107,13 +109,14 @@ impl Writer {
         job.announce("closed", self.tail.id, self.tail.end);
     }
 
-    /// Completes a round at once, with a file even if nothing has changed.
+    /// Polls the cluster and stores its changes now, without waiting until the next poll is due. Writes a file even if nothing
+    /// has changed.
     pub(super) async fn advance_now(&mut self, job: &Job<'_>) -> Result<(), Halt> {
         (self.due, self.file_due) = (Instant::now(), Instant::now());
         self.advance(job).await
     }
 
-    /// Completes a round, however long the cluster or the store is unavailable.
+    /// Runs one round: polls the cluster, and stores its changes. Retries without limit while the cluster or the store is unavailable.
     async fn advance(&mut self, job: &Job<'_>) -> Result<(), Halt> {
         let mut reported = None;
         loop {
@@ -173,8 +176,8 @@ impl Writer {
         let from = self.tail.first_to_poll();
         let mut asking = pin!(async {
             if let Some(complete_at) = complete_at {
-                // Ignore a failure of the report: if it lasts, the poll below returns it. The report has a short timeout, which
-                // also makes the client switch away from a member that hangs.
+                // Ignore an error from the report. If the problem persists, the poll below fails with it too. The report has a
+                // short timeout, so it also makes the client switch away from a member that hangs.
                 job.settings.client.report_backup_chain(complete_at.elapsed()).await.ok();
             }
             job.poll(from).await

@@ -18,7 +18,7 @@ use super::object::Object;
 use super::response::{self, in_time};
 use crate::error::storage::{Failure, StorageError};
 
-/// Chunks that are fetched while the reader is busy. Each has up to 400 kB.
+/// The most chunks that are downloaded ahead of the reader. Each has up to 400 kB.
 const CHUNKS_AHEAD_MAX_COUNT: usize = 16;
 
 /// A blocking reader of an object. Its errors wrap a [`StorageError`].
@@ -43,7 +43,7 @@ impl Download {
         Ok(Some(content))
     }
 
-    /// Visits an object's chunks on the caller's runtime.
+    /// Downloads an object on the caller's runtime, and passes each chunk to `visit`.
     pub async fn visit(object: Object, mut visit: impl AsyncFnMut(&[u8])) -> Result<(), StorageError> {
         let stream = Stream { object, state: Cell::default() };
         while let Some(chunk) = stream.next().await? {
@@ -52,8 +52,8 @@ impl Download {
         Ok(())
     }
 
-    /// Starts the download on a new thread, with its own runtime. `object` must have no connections that another runtime has
-    /// opened: the caller's runtime is blocked while it reads the download, and could not drive them.
+    /// Starts the download on a new thread, with its own runtime. `object` must not have connections that the caller's runtime
+    /// has opened. That runtime is blocked while the caller reads the download, so those connections would hang.
     pub fn start(object: Object) -> io::Result<Self> {
         let (sender, chunks) = mpsc::sync_channel(CHUNKS_AHEAD_MAX_COUNT);
         thread::Builder::new().name("download".to_owned()).spawn(move || {
@@ -74,7 +74,7 @@ impl Download {
 }
 
 impl Read for Download {
-    /// Fills the buffer unless the object ends, as a file does.
+    /// Fills all of `buffer`, as reading a regular file does. A short read happens only at the end of the object.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let mut filled = 0;
         while filled < buffer.len() {
@@ -90,7 +90,7 @@ impl Read for Download {
     }
 }
 
-/// The side of a download that sends requests.
+/// Fetches an object chunk by chunk. After a failure, it requests the rest of the object from where it stopped.
 struct Stream {
     object: Object,
     /// The progress of the download. Each attempt to fetch a chunk takes it out of the cell, and puts it back when the attempt ends.

@@ -1,6 +1,8 @@
-//! Addresses one key in an S3 bucket, and sends those requests for it whose bodies fit into memory.
+//! `Object` names one key in an S3 bucket. It signs and sends requests for that key, and implements the small ones, whose bodies
+//! fit into memory.
 //!
 //! # Invariants
+//!
 //! Each attempt has a timeout and a fresh signature, and a request is retried for a limited time.
 
 use std::sync::Arc;
@@ -39,7 +41,8 @@ pub struct Object {
 }
 
 impl Object {
-    /// Reads the settings, and opens no connection.
+    /// Creates a handle to `key` in `bucket`. It loads the endpoint, credentials and proxy settings, but does not connect to the
+    /// store.
     pub fn new(bucket: &str, key: &str, args: &S3Settings) -> Result<Self, StorageError> {
         let bucket = settings::bucket(bucket, args, &settings::of_process)?;
         let credentials = settings::credentials(args, &settings::of_process)?;
@@ -65,23 +68,24 @@ impl Object {
         Self { store: self.store.clone(), key: self.key.trim_end_matches(|c| c != '/').to_owned() }
     }
 
-    /// The arguments from which `rusty_s3` makes an action.
+    /// Returns the bucket, credentials and key, which `rusty_s3` needs to build a request for this object.
     pub(super) fn address(&self) -> (&Bucket, Option<&Credentials>, &str) {
         (&self.store.bucket, Some(&self.store.credentials), &self.key)
     }
 
-    /// Signs an action. The caller limits the request's time.
+    /// Builds a signed HTTP request for `action`. The request has no timeout, so the caller must apply one.
     pub(super) fn sign<'a, A: S3Action<'a>>(&self, action: &A) -> RequestBuilder {
         let method: Method = A::METHOD.to_str().parse().expect("it is an HTTP method");
         self.store.route.direct.request(method, action.sign(Duration::from_secs(SIGNATURE_VALID_S)))
     }
 
-    /// Signs an action whose request and response are short.
+    /// Builds a signed HTTP request for `action`, with a timeout of `RESPONSE_TIMEOUT_MS`. Use it only if the request and its
+    /// response are small.
     pub(super) fn request<'a>(&self, action: &impl S3Action<'a>) -> RequestBuilder {
         self.sign(action).timeout(Duration::from_millis(RESPONSE_TIMEOUT_MS))
     }
 
-    /// Returns the response if it is a success.
+    /// Sends `request` once, and returns the response. An HTTP status other than 2xx becomes a `Failure`.
     pub(super) async fn send(&self, request: RequestBuilder) -> Result<Response, Failure> {
         response::success(Box::pin(self.store.route.send(request)).await?).await
     }
@@ -114,14 +118,14 @@ impl Object {
         StorageError::Request { operation: format!("{verb} {}", self.url()), endpoint, failure }
     }
 
-    /// Whether the object exists. It reads one byte, because the response to a HEAD request would not say why
-    /// it was refused.
+    /// Whether the object exists. The check is a GET of one byte, because a HEAD response has no body, and so would not say why
+    /// a request was refused.
     pub async fn exists(&self) -> Result<bool, StorageError> {
         let (bucket, credentials, key) = self.address();
         let action = bucket.get_object(credentials, key);
         self.retry("look for", || async {
             match self.send(self.request(&action).header(RANGE, "bytes=0-0")).await {
-                // An empty object has no first byte.
+                // Status 416 (range not satisfiable) means that the object exists, but is empty.
                 Ok(_) | Err(Failure::Refused { status: 416, .. }) => Ok(true),
                 Err(failure) if failure.is_absent() => Ok(false),
                 Err(failure) => Err(failure),

@@ -1,4 +1,4 @@
-//! Stores an object that is in memory, with one request. The store checks it against its MD5.
+//! Uploads an object from memory in a single PUT request. The request includes the content's MD5, which the store verifies.
 
 use std::time::Duration;
 
@@ -11,8 +11,8 @@ use super::object::Object;
 use super::retry::Activity;
 use crate::error::storage::StorageError;
 
-/// Timeout of the first attempt, in addition to the time for the transfer. It is short, because a backup chain falls behind the
-/// cluster while a request hangs. The timeout grows by the same amount with each further attempt.
+/// Timeout of the first attempt, not counting the time allowed for sending the body. Each further attempt gets this much more.
+/// It is short, because a backup chain falls behind the cluster while a request hangs.
 const ATTEMPT_TIMEOUT_S: u64 = 4;
 
 /// The slowest transfer rate that an attempt's timeout allows for.

@@ -1,4 +1,4 @@
-//! Reads the response of a store within limits.
+//! Reads and parses the responses of an S3 store, with limits on their size and on the time spent waiting.
 
 use std::error::Error;
 use std::time::Duration;
@@ -8,21 +8,21 @@ use reqwest::{Response, StatusCode};
 
 use crate::error::storage::Failure;
 
-/// Time for a response to begin, and for each further chunk of it.
+/// Timeout for a response to begin, and then for each further chunk of it.
 pub(super) const RESPONSE_TIMEOUT_MS: u64 = 30_000;
 
-/// Largest response other than an object's content. A page of a listing has 1,000 keys of up to 1 KiB,
-/// percent-encoded.
+/// The size limit of a response body, except for an object's content. It must fit a page of a listing, which has 1,000
+/// percent-encoded keys of up to 1 KiB each.
 const DOCUMENT_MAX_BYTES: usize = 8 * 1024 * 1024;
 
-/// Characters of a store's error that are shown.
+/// Error text from the store is truncated to this many characters.
 const MESSAGE_MAX_CHARS: usize = 300;
 
 const BUCKET_REGION: &str = "x-amz-bucket-region";
 
 const NAMESPACE: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
 
-/// Returns the response if it is a success.
+/// Returns `response` unchanged if its status is 2xx. Otherwise, reads its body and returns the store's error as a `Failure`.
 pub(super) async fn success(response: Response) -> Result<Response, Failure> {
     let status = response.status();
     if status.is_success() {
@@ -48,7 +48,8 @@ pub(super) fn network(error: reqwest::Error) -> Failure {
     let error = error.without_url();
     let causes = std::iter::successors(Some(&error as &dyn Error), |error| (*error).source());
     let cause = causes.last().expect("the error itself is the first").to_string();
-    // The TLS error is wrapped in several `io::Error`s, which hide it from `source`, so its text is compared.
+    // Recognize an untrusted certificate by the error's text. The TLS error cannot be downcast, because it is wrapped in several
+    // `io::Error`s, which hide it from `source`.
     if cause == rustls::Error::from(rustls::CertificateError::UnknownIssuer).to_string() {
         return Failure::Network(format!("its certificate is not signed by a trusted CA ({cause})"));
     }
@@ -78,7 +79,8 @@ pub(super) async fn document(response: Response, root: &str) -> Result<String, F
     slow_document(response, root, || {}).await
 }
 
-/// Like [`document`], for a response in which the store sends whitespace while it works.
+/// Like [`document`], but calls `on_chunk` for each chunk received. A store sends whitespace during a slow operation, so the
+/// caller can tell that the store is still working.
 pub(super) async fn slow_document(
     response: Response,
     root: &str,
@@ -105,8 +107,7 @@ fn with_namespace(text: &str, root: &str) -> Option<String> {
     Some(format!("<{root} xmlns=\"{NAMESPACE}\">{content}"))
 }
 
-/// Parses an error response. It takes only the code and the message, because other elements repeat the signed
-/// request.
+/// Parses an XML error response. It keeps only the `Code` and `Message` elements, because other elements echo the signed request.
 fn refusal(status: StatusCode, text: &str) -> Failure {
     let element = |name: &str| {
         let content = text.split_once(&format!("<{name}>")).and_then(|(_, rest)| rest.split('<').next());
@@ -119,7 +120,7 @@ pub(super) fn header(response: &Response, name: impl AsHeaderName) -> Option<&st
     response.headers().get(name)?.to_str().ok()
 }
 
-/// Where in its object a response begins, and the size of the object.
+/// Returns the offset in the object at which the response's body starts, and the object's total size.
 pub(super) fn extent(response: &Response) -> Result<(u64, u64), Failure> {
     let parse = || match header(response, CONTENT_RANGE) {
         Some(range) => {
@@ -131,7 +132,7 @@ pub(super) fn extent(response: &Response) -> Result<(u64, u64), Failure> {
     parse().ok_or_else(|| Failure::Invalid("it does not state the object's size".to_owned()))
 }
 
-/// Limits a wait for a response or for its next chunk.
+/// Awaits `wait`, which waits for a response or its next chunk. Fails with a network error after `RESPONSE_TIMEOUT_MS`.
 pub(super) async fn in_time<T>(wait: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let waited = tokio::time::timeout(Duration::from_millis(RESPONSE_TIMEOUT_MS), wait).await;
     waited.unwrap_or_else(|_| Err(Failure::Network(format!("no data arrived for {RESPONSE_TIMEOUT_MS} ms"))))

@@ -15,14 +15,15 @@ use crate::error::storage::Failure;
 /// How long after a request's first failure it may still be retried, unless `--timeout` is given.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Time for which a request waits for the store, unless `--timeout` is given. It covers two attempts to complete an upload.
+/// How long a request waits for an unresponsive store, unless `--timeout` is given. It allows for two attempts at the slow
+/// request that completes a multipart upload.
 const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The shortest time for which a request waits for the store, even if `--timeout` is shorter. It is enough to try the proxy, and
 /// then a direct connection.
 const STALL_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
-/// Time to open a connection, including its DNS lookup and its TLS handshake.
+/// Timeout for opening a connection, including its DNS lookup and its TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Pause after the first failed attempt. It doubles with each further failure, up to `BACKOFF_MAX`.
@@ -35,7 +36,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// two parts are uploaded at a time.
 const RATE_MIN_BYTES_PER_S: f64 = 256.0 * 1024.0;
 
-/// The limits that follow from `--timeout`.
+/// The value of `--timeout`, if given. The time limits of S3 requests are derived from it.
 #[derive(Clone, Copy)]
 pub(super) struct Limits(pub(super) Option<Duration>);
 
@@ -44,8 +45,8 @@ impl Limits {
         self.0.map_or(STALL_TIMEOUT, |timeout| timeout.max(STALL_TIMEOUT_MIN))
     }
 
-    /// Returns the timeout for opening a connection. It is less than half of the request's own timeout. Both the proxy and the
-    /// direct connection can thus fail in time for the error to name both causes.
+    /// Returns the timeout for opening a connection. It is less than half of the request's timeout. That leaves time to try both
+    /// the proxy and a direct connection, so that the error can say why each one failed.
     pub(super) fn connect(self) -> Duration {
         CONNECT_TIMEOUT.min(self.stall() / 5 * 2)
     }
@@ -87,7 +88,8 @@ impl Limits {
     }
 }
 
-/// The progress and the size of a request, both of which extend its timeout.
+/// Tracks how long a request may still take. Its timeout restarts whenever the store shows progress, and is extended by the time
+/// needed to send its body.
 pub(super) struct Activity {
     /// When the request began, or when the store last showed that it is working on it.
     last: Mutex<Instant>,

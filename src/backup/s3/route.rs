@@ -1,6 +1,8 @@
-//! Sends requests to a store through the environment's proxy, or directly if that proxy is dead.
+//! Sends requests to a store through the proxy that the environment variables name. If that proxy does not answer, it counts as
+//! dead, and requests go directly to the store.
 //!
 //! # Invariants
+//!
 //! A proxy that has answered once, with any status, is never bypassed.
 
 use std::io::Write;
@@ -16,8 +18,8 @@ use tokio::sync::Mutex;
 use super::response::network;
 use crate::error::storage::Failure;
 
-/// Time after which a dead proxy is tried again. A proxy that hangs then costs less than 2 % of a long
-/// upload.
+/// How long a dead proxy is bypassed before it is tried again. At this interval, waiting for a proxy that hangs takes less than
+/// 2 % of a long upload's time.
 const DEAD_FOR_MS: u64 = 600_000;
 
 /// Looks up an environment variable.
@@ -26,7 +28,7 @@ pub(super) type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 pub(super) struct Route {
     pub(super) direct: Client,
     proxy: Option<Proxy>,
-    /// The client that uses the proxy. It is absent if there is no proxy, or if its variable is malformed.
+    /// The HTTP client that uses the proxy. It is `None` if no proxy is set, or if the proxy's environment variable is malformed.
     proxied: Option<Client>,
     tls: Arc<ClientConfig>,
     health: Mutex<Health>,

@@ -1,5 +1,5 @@
-//! Finds the store and its credentials in flags, files and the usual `AWS_*` variables. It never asks an instance
-//! metadata service, and opens no connection.
+//! Reads the S3 store's endpoint, region and credentials from flags, files and the usual `AWS_*` variables. It never asks an
+//! instance metadata service, and opens no connection.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::access::S3Settings;
 use crate::error::storage::StorageError;
 use crate::text;
 
-/// The region that stores without regions expect in a signature.
+/// The region used to sign requests if none is configured. Stores that have no regions expect this one.
 const DEFAULT_REGION: &str = "us-east-1";
 
 const KEY: &str = "AWS_ACCESS_KEY_ID";
@@ -89,8 +89,8 @@ fn read_credentials(path: &Path, profile: Option<&str>) -> Result<Credentials, S
     parse_credentials(&text, profile.unwrap_or("default")).map_err(invalid)
 }
 
-/// Reads a profile in the format of `~/.aws/credentials`. Lines before any section belong to every profile, so a file of
-/// environment variables works too.
+/// Parses the credentials of `profile` from `text`, which has the format of `~/.aws/credentials`. Lines before the first section
+/// belong to every profile, so a file of environment variables works too.
 fn parse_credentials(text: &str, profile: &str) -> Result<Credentials, String> {
     let mut values = Vec::new();
     let mut is_in_profile = true;

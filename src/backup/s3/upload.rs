@@ -1,9 +1,10 @@
-//! Streams a backup into an object, as a multipart upload.
+//! Streams a backup into an S3 object, as a multipart upload.
 //!
-//! A node ends a backup whose receiver stops reading. While the store is slow or a part is retried, the upload therefore
-//! keeps taking bytes at a low rate, and queues them.
+//! The node that sends a backup aborts it if the receiver stops reading. So even while the store is slow or a part is being
+//! retried, the upload keeps accepting bytes at a low rate, and queues them.
 //!
 //! # Invariants
+//!
 //! - At most `PARTS_QUEUED_MAX_COUNT` parts are in memory, and nothing is written to disk.
 //! - The object appears only when all parts are stored. The store checks each part against its MD5.
 
@@ -26,24 +27,25 @@ use super::response;
 use super::retry::Activity;
 use crate::error::storage::{Failure, StorageError};
 
-/// Size of each part but the last. S3 requires 5 MiB, and some stores require equal sizes.
+/// Size of each part of an upload, except the last. S3 requires at least 5 MiB, and some stores require that the parts have
+/// equal sizes.
 const PART_BYTES: usize = 8 * 1024 * 1024;
 
 /// The most parts of one upload that S3 allows.
 const PARTS_MAX_COUNT: u16 = 10_000;
 
-/// The most parts that are sent at a time. With two, the second part uses the link while the store commits the first.
+/// The most parts that are uploaded concurrently. With two, the network stays busy with one part while the store commits the other.
 const PARTS_SENDING_MAX_COUNT: usize = 2;
 
 /// The most parts that are in flight or waiting. If the store makes no progress, bytes that arrive at `LOW_RATE_BYTES_PER_S`
 /// fill this queue in about two minutes.
 const PARTS_QUEUED_MAX_COUNT: usize = 10;
 
-/// The rate at which the upload still accepts the backup's bytes while parts are waiting to be sent. It drains the socket
-/// buffers fast enough for the node to send its next chunk before the node's timeout ends the backup.
+/// While the store is slow and parts are queued, the upload still accepts the backup's bytes at this rate. The node that sends
+/// the backup aborts it if a chunk cannot be sent in time. This rate drains the socket buffers fast enough to prevent that.
 const LOW_RATE_BYTES_PER_S: f64 = 512.0 * 1024.0;
 
-/// Time for one attempt to send a part, or to complete the upload, which can take a store minutes.
+/// Timeout of one attempt to send a part, or to complete the upload. A store can need minutes to complete an upload.
 const PART_TIMEOUT_MS: u64 = 300_000;
 
 /// Timeout for aborting an upload. It is short, because the upload may be aborted precisely because the store does not answer.
@@ -59,21 +61,21 @@ pub struct Upload {
     shared: Arc<Shared>,
     /// The part that is not full yet.
     filling: Vec<u8>,
-    /// The parts in flight or waiting, in order. Each task returns its ETag.
+    /// The tasks that upload the parts in flight or waiting, in order. Each task returns its part's ETag.
     queued: VecDeque<AbortOnDropHandle<Result<String, StorageError>>>,
     /// The `ETag` of each part that is stored.
     etags: Vec<String>,
     bytes: u64,
     tail: Vec<u8>,
-    /// Whether an older object may have this name.
+    /// Whether an object with this name may already exist, which the upload then replaces.
     may_replace: bool,
 }
 
-/// What the tasks of the parts share.
+/// The state shared by the tasks that upload the parts.
 struct Shared {
     object: Object,
-    /// The ID of the multipart upload. The task that sends the first part creates the upload, so that the node which sends the
-    /// backup does not wait for that request.
+    /// The ID of the multipart upload. The upload is created lazily, by the task that sends the first part. The node that sends
+    /// the backup therefore does not have to wait for that request.
     id: OnceCell<String>,
     sending: Semaphore,
 }
@@ -131,7 +133,8 @@ impl Upload {
         Ok(())
     }
 
-    /// Waits for the oldest part in the queue. If the wait is cancelled, the part stays there.
+    /// Waits until the oldest queued part is uploaded, removes it from the queue, and records its ETag. If the wait is
+    /// cancelled, the part stays in the queue.
     async fn await_part(&mut self) -> Result<(), StorageError> {
         let sent = self.queued.front_mut().expect("a part is queued").await;
         self.queued.pop_front();
@@ -139,7 +142,7 @@ impl Upload {
         Ok(())
     }
 
-    /// Returns once the store serves the complete object.
+    /// Uploads the remaining parts, and completes the multipart upload. Then verifies that the store serves the complete object.
     pub async fn complete(&mut self) -> Result<(), StorageError> {
         if !self.filling.is_empty() {
             self.queue_part()?;
@@ -162,8 +165,8 @@ impl Upload {
         match object.retry_long("complete the upload of", &activity, attempt).await {
             Ok(_) => {
                 let verified = self.verify().await;
-                // Delete the bad object, because retention would count it as a backup. If that fails, the
-                // error asks the operator to delete it.
+                // Delete an object that differs from what was uploaded, because `--keep` would count it as a backup. If the
+                // deletion fails, the returned error asks the operator to delete the object.
                 if matches!(verified, Err(StorageError::NotAsUploaded { .. })) && !self.may_replace {
                     object.delete().await.ok();
                 }
@@ -177,7 +180,7 @@ impl Upload {
         }
     }
 
-    /// Checks the size and the end of the object that the store serves.
+    /// Reads the object's last bytes back from the store, and checks that they and the object's size match what was uploaded.
     async fn verify(&self) -> Result<(), StorageError> {
         let object = &self.shared.object;
         let start = self.bytes - self.tail.len() as u64;

@@ -12,17 +12,17 @@ use indicatif::{ProgressBar, ProgressStyle};
 use crate::error::Error;
 use crate::scratch::temporary_file;
 
-/// A snapshot that was checked and converted.
+/// An etcd snapshot that has been verified and converted to a backup in a temporary file.
 pub struct Converted {
     backup: File,
-    /// The length of the snapshot.
+    /// The size of the original etcd snapshot.
     pub bytes: u64,
-    /// What was changed or left out.
+    /// Messages that say what the conversion changed or left out.
     pub warnings: Vec<String>,
 }
 
 impl Converted {
-    /// Converts a snapshot in a regular file. Errors name it by `path`.
+    /// Converts the etcd snapshot in `snapshot`, which must be a regular file. `path` is used only in error messages.
     pub fn new(path: &Path, snapshot: File) -> Result<Self, Error> {
         let ((directory, backup), (_, index)) = (temporary_file()?, temporary_file()?);
         let style = ProgressStyle::with_template("convert  {bar:40} {pos}%, {eta} left");

@@ -1,7 +1,8 @@
-//! Reads a zip archive with one file, as k3s and RKE2 write their snapshots.
+//! Reads a zip archive that holds a single file. k3s and RKE2 write their snapshots in this form.
 //!
 //! # Invariants
-//! No name in the archive is used as a path, and the content ends at its declared size.
+//!
+//! File names in the archive are never used as paths. No more bytes are unzipped than the size that the archive declares for the file.
 
 use std::fs::File;
 use std::io::{ErrorKind, Read};
@@ -16,14 +17,15 @@ use crate::error::storage::StorageError;
 /// The first bytes of an archive with files, and of an empty archive.
 const MAGICS: [&[u8]; 2] = [b"PK\x03\x04", b"PK\x05\x06"];
 
-/// The directory in which macOS adds the attributes of each file.
+/// When macOS creates a zip archive, it adds this directory to hold the files' attributes. Entries in it are ignored.
 const ATTRIBUTES_DIRECTORY: &[u8] = b"__MACOSX/";
 
 pub(super) fn is_archive(start: &[u8]) -> bool {
     MAGICS.iter().any(|magic| start.starts_with(magic))
 }
 
-/// Passes the content of the only file and its size to `read`. The last read fails if the checksum is wrong.
+/// Calls `read` with a reader of the archive's only file, and with that file's unzipped size. If the file's checksum is wrong,
+/// the reader fails when it reaches the end.
 pub(super) fn read_only_file<T>(
     path: &Path,
     archive: File,

@@ -7,7 +7,7 @@ use crate::history::Event;
 use crate::rows::Rows;
 use crate::spool::Spool;
 
-/// The changes in the window.
+/// Collects all changes in a range of revisions, in order to find the keys that were deleted in that range.
 #[derive(Default)]
 pub struct Deletions {
     changes: Spool,
@@ -23,14 +23,15 @@ impl Deletions {
         }
     }
 
-    /// Returns the rows that restore the deleted keys. `start` reads the state at the window's start, and its selection limits
-    /// the keys. Each row has the revision of its deletion as `mod_revision`.
+    /// Returns the rows that restore the deleted keys. `start` reads the keys as they were at the start of the window, the
+    /// examined range of revisions. Only keys that `start` selects are returned. Each row's `mod_revision` is the revision of
+    /// its deletion.
     ///
-    /// A key that existed at the window's start gets the value that it had then. A later value may already be a step of the
-    /// deletion, as when Kubernetes sets `deletionTimestamp`.
+    /// A key that existed at the window's start gets the value that it had then, not its last value. A later value may already
+    /// be a step of the deletion, as when Kubernetes sets `deletionTimestamp`.
     ///
-    /// Only the outcome of a transaction counts. A key that one transaction deletes and puts again was never missing, and a key
-    /// that it creates and deletes again never existed.
+    /// Only the outcome of a transaction counts. If a transaction deletes a key and puts it again, the key was never deleted. If
+    /// it creates a key and deletes it again, the key never existed.
     pub async fn into_rows(self, mut start: Rows<'_>) -> Result<Rows<'static>, Error> {
         let mut changes = self.changes.finish()?;
         let mut deleted = Spool::default();

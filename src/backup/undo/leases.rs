@@ -1,5 +1,5 @@
-//! Finds out which leases still exist. The answers can be outdated, but the cluster refuses a put whose lease
-//! has expired or was revoked.
+//! Asks the cluster which leases still exist, and caches the answers. An outdated answer is safe, because the cluster refuses a
+//! put whose lease has expired or was revoked.
 
 use std::collections::{HashMap, HashSet};
 
@@ -11,9 +11,9 @@ const ANSWERS_MAX_COUNT: usize = 100_000;
 pub(super) enum Leases {
     /// No key with a lease has been checked yet.
     Unknown,
-    /// All leases of the cluster. The cluster limits their number.
+    /// The IDs of all leases in the cluster, fetched once. The set is bounded, because the cluster limits the number of leases.
     Listed(HashSet<u64>),
-    /// Each lease is queried by itself.
+    /// Leases are looked up one at a time. The map caches, for each lease ID, whether that lease has expired or was revoked.
     Queried(HashMap<u64, bool>),
 }
 

@@ -19,11 +19,11 @@ use crate::rows::Rows;
 use crate::selection::Selector;
 use crate::spool::{Spool, Spooled};
 
-/// The most bytes that one comparison and one operation add to a transaction, apart from the keys and the
-/// value.
+/// An upper bound on the bytes that each change adds to a transaction, besides its key and value. A change takes one comparison
+/// and one operation.
 const CHANGE_OVERHEAD_BYTES: usize = 64;
 
-/// One key, with the value and the lease to restore.
+/// What a restore plans to do with one key, including the value and the lease to write.
 pub struct Change {
     pub action: Action,
     pub key: Bytes,
@@ -33,12 +33,13 @@ pub struct Change {
     pub current_value: Option<Bytes>,
     /// The lease to restore. In a dry run, it is the lease that the key has now.
     pub lease: i64,
-    /// The revision of the key's last change when it was compared; 0 if it was missing.
+    /// The key's `mod_revision` in the cluster when the plan was made, or 0 if the key did not exist. The change is written only
+    /// if this still holds.
     pub(super) seen_revision: i64,
 }
 
-/// The fields of a [`Change`] that a key-value row has no place for. When changes are collected in a `Spool`, these fields are
-/// encoded as the row's value.
+/// The fields of a [`Change`] that have no counterpart in `KeyValue`. A `Spool` can hold only `KeyValue` rows, so these fields
+/// are encoded into the row's value.
 #[derive(prost::Message)]
 struct SpooledChange {
     #[prost(int64, tag = "1")]
@@ -64,7 +65,7 @@ impl Change {
     }
 }
 
-/// The size of a transaction with some changes.
+/// The size of a transaction: its number of changes, and an upper bound on its bytes.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Size {
     pub(super) changes: usize,
@@ -83,14 +84,14 @@ impl Size {
     }
 }
 
-/// What has been done, or what a dry run would do. It is the JSON output, so the names must stay stable.
+/// A summary of what a restore has done, or what a dry run would do. It is printed as JSON, so the field names must stay stable.
 #[derive(Default, serde::Serialize)]
 pub struct Tally {
-    /// The revision of the source. An export has none.
+    /// The revision of the data that is restored. It is `None` if that data comes from a file of `aspen export`.
     pub source_revision: Option<Revision>,
     /// The cluster's revision when the comparison began.
     pub previous_revision: Revision,
-    /// The revision of the last write.
+    /// The revision of this command's last write. It equals `previous_revision` if nothing was written.
     pub revision: Revision,
     pub writes: u64,
     pub counts: BTreeMap<Action, u64>,
@@ -127,16 +128,17 @@ pub struct Plan {
     pub tally: Tally,
     pub rules: Rules,
     pub selectors: Vec<Selector>,
-    /// The selectors without a key in the source, which are probably mistyped.
+    /// The requested keys, prefixes and patterns that match no key in the source. They are probably mistyped.
     pub unmatched: Vec<Selector>,
-    /// The first key to be changed that is selected only because a prefix ends in the middle of a path segment, as `shop`
-    /// selects `shop-test`. The number counts all such keys.
+    /// The keys to be changed that the user may have selected by accident: the first such key, and their count. They match only
+    /// a prefix that ends in the middle of a path segment, as `shop-test` matches `shop`.
     pub neighbours: Option<(Bytes, u64)>,
-    /// The first key that makes an undo fail, because it was written again after the revisions that are undone.
+    /// The first key that makes an undo fail, because a later revision has written it again.
     pub refused_key: Option<Bytes>,
     pub(super) size: Size,
     changes: Spooled,
-    /// The keys that an undo does not bring back.
+    /// The keys that an undo has skipped, such as those that a later revision has changed. They are collected to be listed after
+    /// the writes.
     left_out: Spool,
 }
 
@@ -212,8 +214,8 @@ impl Plan {
         Ok(Self { changes: spool.finish()?, ..plan })
     }
 
-    /// Adds a change to `spool` if it will be written, or listed by a dry run. A change that will be written is counted later,
-    /// by the writer. Any other change is counted here.
+    /// Adds a change to the plan. It goes into `spool` if it will be written, or if a dry run must list it. A change that will
+    /// not be written is counted in `tally` now. The writer counts the others later.
     fn add(&mut self, mut change: Change, rank: u64, spool: &mut Spool) -> Result<(), Error> {
         if change.action.writes() {
             self.size = self.size.with(&change);
@@ -227,7 +229,8 @@ impl Plan {
         spool.push(rank, &change.into_row())
     }
 
-    /// Counts `action` as the final outcome for a key. In an undo, it also remembers a key that was not restored.
+    /// Counts `action` in `tally` as the final outcome for a key. If an undo has skipped the key, it is also saved to be listed
+    /// later. If that makes the undo fail, the first such key is saved in `refused_key`.
     pub(super) fn settle(&mut self, change: &Change, action: Action) -> Result<(), Error> {
         *self.tally.counts.entry(action).or_default() += 1;
         if self.rules.refuses_changed && matches!(action, Action::KeepChanged | Action::Conflict) {
@@ -240,15 +243,15 @@ impl Plan {
         self.left_out.push(0, &named.into_row())
     }
 
-    /// Drops the changes that were not written. [`Self::pop`] then returns the keys that an undo has left
-    /// out.
+    /// Ends the writing phase, and discards any changes that were not written. From then on, [`Self::pop`] returns the keys that
+    /// an undo has skipped.
     pub(super) fn end_writes(&mut self) -> Result<(), Error> {
         self.changes = std::mem::take(&mut self.left_out).finish()?;
         Ok(())
     }
 
-    /// Returns the next change to write. In a dry run, it returns every key that differs. After the writes of
-    /// an undo, it returns the keys that were left out.
+    /// Returns the next change to write. In a dry run, it returns the next key that differs between the source and the cluster.
+    /// After `end_writes`, it returns the next key that an undo has skipped.
     pub fn pop(&mut self) -> Result<Option<Change>, Error> {
         Ok(self.changes.pop()?.map(Change::from_row))
     }
@@ -257,7 +260,7 @@ impl Plan {
         self.size.changes
     }
 
-    /// Whether a node with the default limits takes all changes in one write.
+    /// Whether all changes fit into one transaction under a node's default request limits.
     pub fn fits_one_write(&self) -> bool {
         self.size.fits(RequestLimits::default())
     }

@@ -18,7 +18,7 @@ pub struct Revisions {
 }
 
 impl Revisions {
-    /// The revision whose state an undo brings back.
+    /// The revision just before this range. An undo of the range restores keys to their state at that revision.
     pub fn before(self) -> Revision {
         Revision(self.first.0 - 1)
     }
@@ -53,7 +53,7 @@ impl FromStr for Revisions {
     }
 }
 
-/// The last change of each key in some revisions.
+/// Collects the last change that a range of revisions made to each key.
 #[derive(Default)]
 pub struct LastChanges(pub(super) Spool);
 

@@ -1,18 +1,18 @@
-//! Decides what happens to one key. It reads and writes nothing.
+//! Decides what a restore or an undo does with one key. It does no I/O.
 
 use aspen_model::{KeyValue, Revision};
 use serde::Serialize;
 
 use super::revisions::Revisions;
 
-/// What happens to a key. The names are in the JSON output, so they must stay stable.
+/// What a restore or an undo does with a key. The variant names appear in the JSON output, so they must stay stable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Action {
     Create,
     Overwrite,
     Delete,
-    /// The key already has its old value and lease.
+    /// Nothing is written, because the key already has the value and the lease that would be restored.
     Unchanged,
     /// The key is left alone although it differs from the source, because only `--replace` would overwrite it. In an undo, this
     /// means that a later revision has changed the key.
@@ -20,9 +20,10 @@ pub enum Action {
     /// The key is left alone although the source lacks it, because only `--replace` would delete it.
     KeepNew,
     LeaseEnded,
-    /// A client wrote it during the restore.
+    /// The key is left alone, because a client wrote it during the restore. An import also uses this for a key that has a lease
+    /// in the cluster.
     Conflict,
-    /// It does not fit into one write.
+    /// The key is not restored, because the cluster refuses its write as too large, even in a transaction of its own.
     TooLarge,
 }
 
@@ -47,7 +48,7 @@ impl Action {
 /// The kind of source that the cluster's keys are compared with and restored from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Basis {
-    /// An earlier state of this cluster, from its history or from its chain.
+    /// An earlier state of this cluster, read from its revision history or from its backup chain.
     #[default]
     History,
     Backup,
@@ -55,8 +56,8 @@ pub enum Basis {
     Deletions,
     /// A file of `aspen export`, which leaves out keys with a lease.
     Export,
-    /// A backup as a full restore would apply it: it replaces all keys and leases, even those that clients write meanwhile. This
-    /// is used only for dry runs.
+    /// A backup, compared as a full restore would apply it. A full restore replaces all keys and leases, even those that clients
+    /// write meanwhile. This variant is used only for dry runs.
     FullRestore,
     /// The state just before these revisions, limited to the keys that they changed.
     Undo(Revisions),
@@ -67,19 +68,19 @@ pub struct Rules {
     pub basis: Basis,
     /// Whether existing keys may be overwritten and deleted.
     pub replaces: bool,
-    /// Whether existing keys may be overwritten, but not deleted, even if `replaces` is false.
+    /// Whether existing keys may be overwritten even if `replaces` is false. This does not allow deleting keys.
     pub overwrites: bool,
-    /// Whether an undo fails if one of its keys was written again after the revisions that are undone.
+    /// Whether an undo fails if a later revision has written one of its keys again. If false, the undo skips such keys.
     pub refuses_changed: bool,
-    /// The time to live with which ended leases are granted again.
+    /// If set, leases that have expired or were revoked are granted again with this time to live, so that their keys can be restored.
     pub lease_ttl_s: Option<u64>,
     pub is_dry_run: bool,
-    /// Whether a dry run lists both values of each key.
+    /// Whether a dry run shows each key's current value, and the value that would be restored.
     pub shows_values: bool,
 }
 
 impl Rules {
-    /// The rules of a command without flags.
+    /// Returns the default rules for restoring from `basis`, as if no flags were given.
     pub fn of(basis: Basis) -> Self {
         Self { basis, ..Self::default() }
     }
@@ -117,15 +118,15 @@ impl Rules {
         })
     }
 
-    /// Whether the lease that a key had in the source may be granted again after it has ended. `now` is the key's current row.
-    /// If that row has a lease, the old lease is not granted, because no client would renew it.
+    /// Whether a key's old lease, which has expired or was revoked, may be granted again. That requires `lease_ttl_s` to be set.
+    /// It also requires that the key's current row, `now`, has no lease. If it has one, no client would renew the old lease.
     pub(super) fn may_grant(self, now: &KeyValue) -> bool {
         self.lease_ttl_s.is_some() && now.lease == 0
     }
 
-    /// Whether a key, prefix or pattern may match nothing in the source, so that the restore deletes all current keys that it
-    /// selects. This is allowed only with `--replace`, and only if the source is the cluster's own history. A backup without
-    /// those keys is more likely the wrong file.
+    /// Whether to accept a requested key, prefix or pattern that matches nothing in the source. The restore then deletes all
+    /// current keys that match it. This is allowed only with `--replace`, and only if the source is the cluster's own history.
+    /// If a backup lacks those keys, the user has more likely picked the wrong file.
     pub(super) fn may_empty(self) -> bool {
         self.replaces && self.basis == Basis::History
     }

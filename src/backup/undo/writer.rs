@@ -1,9 +1,8 @@
-//! Writes the planned changes in transactions. Each transaction succeeds only if its keys still have the revisions that they had
-//! when the plan was made.
+//! Writes the planned changes in transactions. Each transaction succeeds only if its keys are unchanged since the plan was made.
 //!
-//! A client does not know a node's limits on the size of a request. So all changes are first sent as one transaction, if that
-//! fits the highest limits that a node can have. Each time the node refuses a transaction as too large, the following ones are
-//! smaller.
+//! The client does not know a node's request size limits. So it first tries all changes as one transaction, provided that they
+//! fit the highest limits that a node can be configured with. Each time the node refuses a transaction as too large, the client
+//! makes the following ones smaller.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -24,8 +23,8 @@ use super::rules::Action;
 use crate::error::Error;
 use crate::progress::key_bar;
 
-/// The most failed transactions in a row for which no cause is found afterwards, as when a key was created
-/// and deleted again.
+/// The restore gives up after this many transactions in a row fail without a cause that can be found afterwards. That happens,
+/// for example, if a client creates a key and deletes it again before the check.
 const UNEXPLAINED_FAILURES_MAX_COUNT: usize = 20;
 
 /// The codes of the errors that a smaller transaction may avoid. `cluster_version` is among them, because a cluster at version 1
@@ -76,8 +75,8 @@ impl<'a> Writer<'a> {
     pub async fn run(mut self, mut on_split: impl FnMut(&Plan)) -> Result<Option<Bytes>, Error> {
         loop {
             let batch = self.next_batch()?;
-            // Stop when all changes are written. Also stop if an undo must fail because one of its keys has changed, provided
-            // that it was not split into several transactions: nothing has been written then.
+            // Stop when all changes are written. Also stop if a changed key makes the undo fail, but only if the undo was not
+            // split into several transactions. Nothing has been written in that case.
             if batch.is_empty() || (self.plan.refused_key.is_some() && self.bar.is_none()) {
                 self.plan.end_writes()?;
                 return Ok(self.first_too_large);
@@ -92,7 +91,8 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// The changes that fit into the next transaction, but at least one. If more remain, `pending` is not empty.
+    /// Takes as many changes as fit into the next transaction, but at least one if any remain. Afterwards, `pending` is empty
+    /// only if no changes remain.
     fn next_batch(&mut self) -> Result<Vec<Change>, Error> {
         let mut batch = Vec::new();
         let mut size = Size::default();
@@ -139,7 +139,7 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Returns for each change whether its key was written since it was compared.
+    /// Returns for each change whether a client has changed its key since the plan was made.
     async fn find_changed(&self, batch: &[Change]) -> Result<Vec<bool>, ClientError> {
         let read = |change: &Change| {
             RangeRequest { keys_only: true, ..RangeRequest::get(change.key.clone()) }.into()
@@ -201,7 +201,8 @@ impl<'a> Writer<'a> {
         self.plan.settle(change, action)
     }
 
-    /// Lowers the limits, so that a transaction of the refused size no longer fits.
+    /// Lowers `limits` after the node has refused a transaction of size `refused` as too large, so that the next transactions
+    /// are smaller.
     fn lower_limits(&mut self, refused: Size, error: &ClientError) {
         if !refused.fits(RequestLimits::default()) {
             self.limits = RequestLimits::default();
