@@ -32,8 +32,8 @@ pub struct HttpNodes {
     pub cluster_id: Option<ClusterId>,
 }
 
-/// The members under load, and the connections to them. Connections are assigned to members round-robin, and so are the
-/// benchmark's clients to connections.
+/// A benchmark target that reaches the members over HTTP. Connections are assigned to members round-robin, and the benchmark's
+/// clients are assigned to connections in the same way.
 #[derive(Debug)]
 pub struct HttpTarget {
     nodes: HttpNodes,
@@ -121,7 +121,8 @@ impl Session for HttpSession {
         let response = sender.send_request(request).await.map_err(failed)?;
         let status = response.status();
         let body = response.into_body().collect().await.map_err(failed)?.to_bytes();
-        // Only a connection whose answer was read to its end can be used again.
+        // Put the connection back for reuse only now that the response has been read to its end. After an error or a
+        // cancellation above, it is dropped instead.
         *connection = Some(sender);
         if status.is_success() {
             Ok(())

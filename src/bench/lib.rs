@@ -18,7 +18,7 @@ pub mod report;
 
 pub use plan::{Kind, Mix, Operation, Plan};
 
-/// A store under load.
+/// The store that a benchmark sends its operations to.
 pub trait Target: Send + Sync + 'static {
     /// The handle through which one client sends its operations. Several clients may share a connection.
     type Session: Session;
@@ -28,9 +28,9 @@ pub trait Target: Send + Sync + 'static {
     fn connect(&self, client: usize) -> impl Future<Output = Result<Self::Session, OperationError>> + Send;
 }
 
-/// A connection to a store. After an error it may be used again.
+/// The handle through which one benchmark client sends operations to the store. It must remain usable after an operation fails.
 pub trait Session: Send + 'static {
-    /// Runs one operation to its end.
+    /// Sends one operation to the store, and waits for its response.
     fn run(&mut self, operation: &Operation) -> impl Future<Output = Result<(), OperationError>> + Send;
 }
 

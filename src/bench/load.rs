@@ -22,23 +22,23 @@ use tokio::time::Instant;
 use super::plan::{Kind, Operation, Plan};
 use super::{OperationError, Session, Target};
 
-/// Time for one operation. The node's own limit is shorter.
+/// Timeout of one operation. A node's own request timeout is shorter.
 const OPERATION_TIMEOUT_MS: u64 = 10_000;
 
-/// Time for a client to connect. A handshake over a relay takes less.
+/// Timeout for a client to connect. It is long enough for a handshake through a relay server.
 const CONNECT_TIMEOUT_MS: u64 = 10_000;
 
-/// The most loop iterations in which a client records the operations that it could not send before the run ended. If more
-/// operations are left, each iteration records several.
+/// Limits the work of recording a client's unsent operations at the end of a run. If there are more of them than this, they are
+/// recorded in at most this many groups.
 const LEFT_STEPS_MAX_COUNT: u64 = 100_000;
 
 /// The most clients of one benchmark run. Each client may have its own connection.
 pub const CLIENTS_MAX_COUNT: usize = 4_096;
 
-/// Significant digits of a latency.
+/// The precision of the latency histograms, in significant decimal digits.
 const DIGITS: u8 = 3;
 
-/// What was measured of one kind of operation.
+/// The latencies and failure counts of one kind of operation.
 #[derive(Clone, Debug)]
 pub struct Measured {
     /// The latencies in microseconds, without those of failed operations. An operation that was never sent is recorded with the
@@ -53,8 +53,8 @@ pub struct Measured {
 
 impl Default for Measured {
     fn default() -> Self {
-        // The histogram has no maximum, and grows as needed. If the request rate is too high for the store, only the length of
-        // the run limits how long an operation waits.
+        // The histogram has no maximum, and grows as needed, because latency has no useful bound. If the request rate is too
+        // high for the store, an operation can wait for as long as the run lasts.
         let latency_us = Histogram::new(DIGITS).expect("the number of digits is valid");
         Self { latency_us, errors: 0, not_sent: 0 }
     }
@@ -79,7 +79,7 @@ pub struct Outcome {
     pub kinds: BTreeMap<Kind, Measured>,
     /// The length of the measured period, which excludes the warm-up.
     pub measured: Duration,
-    /// The first error, for the reader of the report.
+    /// One of the errors that occurred, kept as an example for the report. It is the first error that one of the clients got.
     pub first_error: Option<OperationError>,
 }
 
@@ -100,7 +100,7 @@ impl Outcome {
 pub struct Done(AtomicU64);
 
 impl Done {
-    /// Operations so far.
+    /// The number of operations that have finished so far.
     pub fn count(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
@@ -227,14 +227,15 @@ impl Client {
         }
     }
 
-    /// Records the operations that were scheduled within the measured period, from `due` on, but will not be sent because the
-    /// run has ended. `pace` is the interval between this client's operations.
+    /// Records this client's remaining operations as not sent, because the run has ended. These are the operations scheduled
+    /// from `due` on, within the measured period. `pace` is the interval between them.
     fn leave(&self, due: Instant, pace: Duration, rng: &mut SmallRng, outcome: &mut Outcome) {
         let now = Instant::now();
         let mut due = due.max(self.measured_from);
         let backlog = self.until.duration_since(due).as_nanos().div_ceil(pace.as_nanos());
         let mut left = u64::try_from(backlog).unwrap_or(u64::MAX);
-        // Record the operations one at a time, or in groups if the rate is so high that recording each would take as long as the run.
+        // Normally, record the operations one at a time. At a very high request rate, that could take as long as the run itself,
+        // so record them in groups.
         let at_once = left.div_ceil(LEFT_STEPS_MAX_COUNT).max(1);
         while left > 0 {
             let count = at_once.min(left);

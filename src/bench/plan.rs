@@ -8,7 +8,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, RngExt};
 use serde::Serialize;
 
-/// Keys that one range reads.
+/// The most keys that one range operation reads.
 pub const RANGE_KEYS: u64 = 100;
 
 /// The length of the zero-padded number that follows the prefix in each key.
@@ -34,7 +34,7 @@ impl Kind {
     /// All kinds.
     pub const ALL: [Self; 5] = [Self::Put, Self::Get, Self::StaleGet, Self::Range, Self::Txn];
 
-    /// Its name on the command line and in reports.
+    /// The name of this kind of operation on the command line and in reports.
     pub fn name(self) -> &'static str {
         match self {
             Self::Put => "put",
@@ -125,17 +125,17 @@ pub struct Plan {
     pub clients: usize,
     /// Connections that the clients share.
     pub connections: usize,
-    /// Kinds of operations.
+    /// The relative frequency of each kind of operation.
     pub mix: Mix,
-    /// Bytes of a value.
+    /// The size of each written value in bytes.
     pub value_bytes: usize,
     /// Number of different keys.
     pub keys: u64,
     /// Prefix of the keys.
     pub key_prefix: String,
-    /// Time that is not measured, at the beginning.
+    /// How long the load runs before the measurement begins.
     pub warmup: Duration,
-    /// Time that is measured.
+    /// How long the measurement lasts, after the warm-up.
     pub duration: Duration,
     /// The target number of operations per second, for all clients together. With `None`, the clients send as fast as the store
     /// answers.
@@ -149,7 +149,7 @@ pub struct Plan {
 pub struct Operation {
     /// Its kind.
     pub kind: Kind,
-    /// The key; the first one of a range.
+    /// The key to read or write. For a range operation, it is the start of the range.
     pub key: String,
     /// The value to write, which is empty for reads. It has only printable characters, so that text protocols can carry it
     /// without escaping.

@@ -32,7 +32,7 @@ pub struct Report {
     /// Operations that were due at the requested rate, but were still not sent when the run ended. More than a few mean that the
     /// store could not keep up with that rate.
     pub not_sent: u64,
-    /// The first error.
+    /// The message of one error that occurred, as an example. It is the first error that one of the clients got.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub first_error: Option<String>,
     /// The CPU time of all nodes together per successful operation, in microseconds.
