@@ -26,8 +26,9 @@ use aspen_transport::ticket::node::NodeTicket;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::watch;
 
-/// With up to this many cores, all tasks run on one thread. The threads that sync the log and checkpoint the
-/// state use the second core, and on so few cores, wakeups across threads cost more than they gain.
+/// On a machine with at most this many cores, all async tasks run on one thread by default. The second core is still used, by
+/// the threads that sync the log and checkpoint the state. With so few cores, waking tasks across threads costs more than
+/// parallelism gains.
 const ONE_THREAD_CORES_MAX_COUNT: usize = 2;
 
 const FAILED: u8 = 1;
@@ -36,8 +37,8 @@ const FAILED: u8 = 1;
 /// automatically.
 const REFUSED: u8 = 2;
 
-/// The environment variable in which a failed node passes its error on when it executes this binary again. The restarted node
-/// then examines its data directory.
+/// A node that has failed can restart itself by executing this binary again. It passes its error to the new process in this
+/// environment variable, which makes that process examine the data directory.
 const FAILURE_VARIABLE: &str = "_ASPEN_FAILURE";
 
 fn main() -> ExitCode {
@@ -86,8 +87,8 @@ fn main() -> ExitCode {
         }
         return print_result(&if flags.print_config { loaded.render() } else { loaded.summary() });
     }
-    // A TLS file that is missing or empty may be written later, for example by an ACME client. So in that case, a TLS error gets
-    // an exit code that allows an automatic restart.
+    // Note whether all TLS files exist and are not empty. If not, they may be written later, for example by an ACME client. A
+    // TLS error then gets an exit code that allows an automatic restart.
     let tls_files = [&loaded.config.tls_cert, &loaded.config.tls_key, &loaded.config.client_ca];
     let has_tls_files = tls_files
         .into_iter()
@@ -96,12 +97,13 @@ fn main() -> ExitCode {
     let exit = match run(flags, loaded) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // Empty the log's queue first, because a full queue would drop the error that is logged next.
+            // Flush the queued log messages first, because a full queue would drop the error that is logged next.
             logging::flush();
-            // Each error's message includes that of its cause.
+            // Logging only the outermost error is enough, because each error's message includes its cause.
             tracing::error!("the node exits: {error}");
             let is_final = |error: &NodeError| match error {
-                // The data directory is gone. A restart would create an empty one, and perhaps bootstrap an empty cluster.
+                // Forbid an automatic restart if the data directory is gone. A restart would create an empty directory, and
+                // might bootstrap an empty cluster.
                 NodeError::DataDir(DataDirError::Gone { .. }) => true,
                 NodeError::Medium(error) => error.is_refusal(),
                 NodeError::Tls(_) => has_tls_files,
@@ -202,7 +204,8 @@ fn run(flags: Flags, settings: Loaded) -> anyhow::Result<()> {
         anyhow::Ok(())
     };
     let result = runtime.block_on(node());
-    // All important tasks have stopped. A task that hangs must not keep the process from exiting.
+    // Wait only a limited time for the remaining tasks. The important ones have already stopped, and one that hangs must not
+    // keep the process from exiting.
     runtime.shutdown_timeout(std::time::Duration::from_millis(limits::STOP_TIMEOUT_MS));
     let failure = match result.as_ref().err().and_then(anyhow::Error::downcast_ref) {
         Some(NodeError::Restart(_)) if stop.asked.is_cancelled() => return Ok(()),
@@ -222,8 +225,8 @@ fn run(flags: Flags, settings: Loaded) -> anyhow::Result<()> {
 fn execute_again(program: &Path, failure: Option<&String>) -> std::io::Error {
     systemd::reloading();
     logging::flush();
-    // If an upgrade has replaced the binary, the kernel no longer reports `program` as this process's path. Unblock the signals
-    // in that case, because the new build may expect them to be unblocked.
+    // Unblock the signals if an upgrade has replaced the binary, because the new build may not expect them to be blocked. After
+    // such an upgrade, the kernel no longer reports `program` as this process's path.
     if !std::env::current_exe().is_ok_and(|running| running == program) {
         Signals::unblock();
     }
@@ -248,7 +251,7 @@ fn runtime(threads: Option<u16>) -> std::io::Result<Runtime> {
 }
 
 fn announce(banner: &Banner) {
-    // The parent process may have closed the node's output, which is no reason to stop.
+    // Ignore a write error. The parent process may have closed the node's standard output, which is no reason to stop.
     write!(std::io::stdout().lock(), "{}", shown(banner)).ok();
     tracing::info!(node_id = %banner.peer.node_id, http_addr = %banner.http_addr, "the node is up: {}", banner.status.detail);
 }
@@ -265,8 +268,7 @@ fn print_error(error: &anyhow::Error) {
     writeln!(std::io::stderr().lock(), "aspen-node: {}", shown(error)).ok();
 }
 
-/// Hides passwords and control characters in a message that is printed outside the log. It may have several
-/// lines.
+/// Makes a message safe to print outside the log, by hiding passwords and control characters. Line breaks are kept.
 fn shown(message: &impl ToString) -> String {
     printable::lines(&printable::without_passwords(&printable::without_passwords_of_arguments(
         &message.to_string(),

@@ -13,7 +13,7 @@ fn main() -> anyhow::Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let stdout = std::io::stdout();
     let terminal = Terminal {
-        // The input is not locked, because the line editor reads it too.
+        // Do not lock the standard input, because the interactive shell's line editor reads it too.
         stdin: &mut std::io::stdin(),
         colours: Colours::detect(),
         is_interactive: stdout.is_terminal(),
@@ -25,7 +25,8 @@ fn main() -> anyhow::Result<ExitCode> {
         Some(shell) => shell.run(&runtime, known, terminal),
         None => runtime.block_on(aspen_cli::run(aspen_cli::parse_with_hints(), known, terminal)),
     };
-    // Dropping the runtime would block on DNS lookups that have timed out but still run, because they cannot be cancelled.
+    // Shut the runtime down without waiting. Dropping it would block on DNS lookups that have timed out, because those cannot be
+    // cancelled and keep running.
     runtime.shutdown_background();
     Ok(exit.into())
 }
