@@ -54,7 +54,7 @@ pub struct Cli {
     pub command: Command,
 }
 
-/// Parses a path that may begin with `~/`.
+/// Returns a parser for a path argument that expands a leading `~/` to the home directory.
 fn home_path() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().map(aspen_client::home::expand)
 }
@@ -143,7 +143,8 @@ impl Globals {
         TlsFiles { authorities: self.ca_cert.clone(), identity }
     }
 
-    /// Returns the node on this machine, unless `--addr` names another node or several addresses.
+    /// Returns the node on this machine, if the command is directed at it. That is the case if `--addr` is not given, or has
+    /// only that node's address.
     pub(super) fn local_node(&self) -> Option<LocalNode> {
         match &self.addr[..] {
             [] => Some(LocalNode::find()),
@@ -154,8 +155,8 @@ impl Globals {
 
     /// Returns the addresses from `--addr`, or by default that of the local node.
     pub(super) fn addresses(&self) -> Vec<Address> {
-        // The address comes from the local node's settings if `--addr` is not given. It also does if `--addr` names the local
-        // node without `https://`, although that node uses TLS.
+        // Use `--addr` as given, except in two cases in which the address comes from the local node's settings. One is that
+        // `--addr` is absent. The other is that it names the local node without `https://`, although that node uses TLS.
         let lacks_tls = |node: &LocalNode| self.addr.iter().all(|given| node.has_tls() && !given.has_tls());
         let Some(node) = self.local_node().filter(lacks_tls) else { return self.addr.clone() };
         match node.socket_instead_of_port() {
@@ -178,8 +179,9 @@ impl Globals {
         Self { addr: self.addr.iter().filter(|given| *given == address).cloned().collect(), ..self.clone() }
     }
 
-    /// Returns the path of the local node's certificate, which the client pins to recognise that node. Nothing is pinned if the
-    /// user gives both an `https://` address and `--ca-cert`, because that CA then checks the node.
+    /// Returns the path of the local node's certificate, if the command is directed at that node. The client then accepts only
+    /// this certificate. Returns `None` if the user gives both an `https://` address and `--ca-cert`, because the node is then
+    /// verified against that CA.
     fn pinned_certificate(&self) -> Option<PathBuf> {
         let is_checked_by_ca = self.ca_cert.is_some() && self.addr.iter().any(Address::has_tls);
         self.local_node().filter(|_| !is_checked_by_ca)?.certificate()
@@ -334,12 +336,12 @@ pub enum Command {
 }
 
 impl Command {
-    /// Whether the command logs in if a user is named. A command that does not log in must not ask for a password.
+    /// Whether this command logs in when a user name is given. If it does not, the user must not be asked for a password.
     pub(super) fn logs_in(&self) -> bool {
         self.uses_addresses() && !matches!(self, Self::WaitReady { .. } | Self::Ui(_) | Self::Init { .. })
     }
 
-    /// Whether the command contacts the nodes of `--addr`. For example, the check of a backup does not.
+    /// Whether this command contacts the nodes of `--addr`. Offline commands, such as `aspen backup --check`, do not.
     pub(super) fn uses_addresses(&self) -> bool {
         match self {
             Self::Completion { .. } | Self::Connect(_) => false,

@@ -33,7 +33,7 @@ use super::output::Terminal;
 use super::past;
 use super::signals::Interrupts;
 
-/// The summary of a verified backup that `--json` prints.
+/// The JSON summary of a verified backup, which is printed with `--json`.
 #[derive(Serialize)]
 struct BackupSummary<'a> {
     file: &'a Path,
@@ -87,7 +87,7 @@ pub(super) async fn run(
         true => {
             aspen_backup::abandoned::remove(&destination).await;
             let body = begin(client, format, None).await?;
-            // The client has learned the cluster ID from the response.
+            // The backup's name needs the cluster ID, which the client has just learned from the node's response.
             let cluster_id = client.cluster_id().ok_or(StorageError::NoCluster)?;
             (destination.join(&Name::format(now_ms(), cluster_id, recipients.any())), Some(body))
         }
@@ -113,14 +113,14 @@ pub(super) async fn run(
         }
     };
     let path = destination.path();
-    // A printing error is returned only at the end, so that the backup is still reported to the cluster.
+    // If printing fails, return that error only at the end, so that the backup is still reported to the cluster.
     let printed = terminal.result(
         &BackupSummary::new(&verified, &path),
         &format!("{}: {}", path.display(), verified.describe()),
     );
     let printed = printed.and_then(|()| terminal.flush());
-    // Do not report a backup of an earlier revision to the cluster, because the report would clear the alert that recent backups
-    // are missing.
+    // If the backup is of an earlier revision, do not report it to the cluster. The report would wrongly clear the alert that
+    // recent backups are missing.
     if at.is_some() {
         return printed.map(|()| Exit::Done);
     }
@@ -224,7 +224,7 @@ async fn report_and_prune(
     Ok(deleted.map_err(|source| StorageError::Retention(Box::new(source)))?)
 }
 
-/// Removes what a failed command has written.
+/// Removes the incomplete output of a failed command. Prints a note if an S3 upload cannot be aborted.
 pub(crate) async fn discard(terminal: &mut Terminal<'_>, output: Output) {
     if !output.discard().await && !terminal.is_json() {
         terminal.note("the incomplete upload could not be aborted, and its parts remain in the store");

@@ -33,7 +33,8 @@ pub(super) async fn over_http(
     run(target, plan, Some(&nodes), terminal, args).await
 }
 
-/// Puts the nodes of `--iroh` under load. `measured` are the nodes whose CPU time is reported.
+/// Runs the benchmark over iroh, against the nodes given in `--iroh`. If `measured` is given, the CPU time of those nodes is
+/// read over HTTP and reported.
 pub(super) async fn over_iroh(
     measured: Option<HttpNodes>,
     terminal: &mut Terminal<'_>,

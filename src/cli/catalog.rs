@@ -19,7 +19,7 @@ const VERSION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// restore has been idle for some time.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Whether a cluster accepts a catalog in a restore.
+/// Whether a cluster can restore a backup's catalog: its users, roles, clients and leases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Support {
     Ready,
@@ -44,13 +44,14 @@ pub(super) async fn support(client: &KvClient) -> Result<Support, CliError> {
     }
 }
 
-/// Whether this client has the permissions for a restore.
+/// Whether this client has the permissions for a restore. It sends a harmless restore request, and returns false only if that is
+/// refused for lack of permission.
 pub(super) async fn may_restore(client: &KvClient) -> bool {
     !probe(client).await.is_err_and(|error| lacks_permission(&error))
 }
 
-/// Tests how the cluster answers restore requests, without changing anything. Sends an empty catalog under a random restore ID,
-/// for which no restore was begun.
+/// Sends a restore request that changes nothing, so that the caller can see how the cluster answers. The request carries an
+/// empty catalog and a random ID that belongs to no restore.
 pub(super) async fn probe(client: &KvClient) -> Result<(), ClientError> {
     client.restore_step(&RestoreStep::catalog(RestoreId::random(), BackupCatalog::default())).await.map(drop)
 }
@@ -66,7 +67,8 @@ pub(super) async fn send(client: &KvClient, id: RestoreId, catalog: &BackupCatal
     Ok(())
 }
 
-/// Asks the cluster to discard the upload. If the request fails, the leader discards the upload later.
+/// Asks the cluster to abort restore `id` and discard the data uploaded for it. A failure is ignored, because the leader
+/// discards that data later by itself.
 pub(super) async fn abort_upload(client: &KvClient, id: RestoreId) {
     let abort = RestoreStep::abort(Some(id));
     tokio::time::timeout(ABORT_TIMEOUT, client.restore_step(&abort)).await.ok();

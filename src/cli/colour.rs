@@ -1,4 +1,5 @@
-//! Colours for terminals. A pipe, a file and JSON never get any, and no meaning is carried by colour alone.
+//! Colours for terminal output. Output to a pipe or a file, and JSON output, is never coloured. No information is conveyed by
+//! colour alone.
 
 use std::env;
 use std::io::{self, IsTerminal};

@@ -1,7 +1,8 @@
 //! `aspen connect`: opens a port on this machine that tunnels to the cluster's client API.
 //!
-//! For each ticket, the command keeps a directory with the client's key and the last known members. So the same command line
-//! still works after the ticket has expired, and after all members that the ticket names have been replaced.
+//! The command is given a ticket, which admits the client and names some members. For each ticket, it keeps a directory with the
+//! client's key and the last known members. So the same command line still works after the ticket has expired, and after all
+//! members named in it have been replaced.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::os::unix::fs::DirBuilderExt;
@@ -23,13 +24,13 @@ use crate::error::connect::ConnectError;
 /// Default timeout of the first connection. Later connections are retried without a limit.
 const FIRST_CONNECTION_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Largest ticket file. It leaves ample space for comments.
+/// The size limit for `--ticket-file`. It is far more than a ticket needs, to leave space for comments.
 const TICKET_FILE_MAX_BYTES: u64 = 1024 * 1024;
 
 /// The name of the file that stores the last known members. It has the format of a ticket, but contains no secret.
 const MEMBERS_FILE: &str = "members";
 
-/// The systemd credential that is used in place of `--key-file`.
+/// The name of the systemd credential that supplies the client's secret key if `--key-file` is not given.
 const KEY_CREDENTIAL: &str = "client-key";
 
 pub(super) async fn run(
@@ -56,7 +57,7 @@ pub(super) async fn run(
                 &serde_json::json!({ "url": url, "node_id": node_id }),
                 &format!("{url} is connected to the cluster through node {node_id}"),
             );
-            // The tunnel keeps running even if its output is closed.
+            // Ignore a printing error, so that the tunnel keeps running if the standard output is closed.
             printed.and_then(|()| terminal.flush()).ok();
             aspen_access::notify_socket::send(&[sd_notify::NotifyState::Ready]).ok();
         }
@@ -97,7 +98,7 @@ fn read_ticket(args: &ConnectArgs) -> Result<ClientTicket, ConnectError> {
     Ok(text.parse()?)
 }
 
-/// Creates the state directory of a ticket, and returns its path.
+/// Creates the directory in which `aspen connect` keeps the client's key and the last known members for `ticket`. Returns its path.
 fn state_dir(args: &ConnectArgs, ticket: &ClientTicket) -> Result<PathBuf, ConnectError> {
     let name = match (&ticket.secret, &args.key_file) {
         (Some(secret), _) => TicketId::of(&secret.hash()).to_string(),
@@ -112,8 +113,8 @@ fn state_dir(args: &ConnectArgs, ticket: &ClientTicket) -> Result<PathBuf, Conne
     }
 }
 
-/// Reads or generates the client's key, and locks its file. Two processes with one key would close each other's
-/// connections.
+/// Reads or generates the client's secret key, and locks the key file. The lock keeps a second process from using the same key,
+/// because the two would close each other's connections.
 fn lock_key(args: &ConnectArgs, dir: &Path) -> Result<(Identity, File), ConnectError> {
     let credentials = credentials_dir().filter(|_| args.key_file.is_some());
     let identity = Identity::resolve(dir, args.key_file.as_deref(), credentials.as_deref())?;

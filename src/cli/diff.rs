@@ -1,8 +1,9 @@
 //! Prints the difference between two values, for `--diff`.
 //!
 //! # Invariants
-//! Each line begins with a sign, and is escaped even for a pipe, which often ends in a log. So a line of a
-//! value cannot be mistaken for a line that names a key.
+//!
+//! Each printed line begins with a diff marker such as `+` or `-`. Its text is escaped even if the output is a pipe, because
+//! piped output often ends up in a log. So a line of a value cannot be mistaken for a line that names a key.
 
 use std::time::{Duration, Instant};
 
@@ -17,8 +18,8 @@ use crate::output::Terminal;
 /// Unchanged lines that are shown on each side of a change, as by `diff -u`.
 const CONTEXT_COUNT: usize = 3;
 
-/// Longest search for the shortest diff. After this time, the remaining old lines are shown as removed and the remaining new
-/// lines as added. That diff is still correct, only longer.
+/// Time limit for finding the shortest diff. After it, the remaining old lines are shown as removed and the remaining new lines
+/// as added. That diff is still correct, only longer.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Prints the difference between two values. `None` means that the key does not exist on that side.

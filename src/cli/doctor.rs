@@ -71,8 +71,8 @@ fn loss_row(loss: &Loss) -> Vec<String> {
 }
 
 fn member_row(diagnosis: &Diagnosis, member: &MemberCheck) -> Vec<String> {
-    // Show no leader while the cluster is unavailable. A node that has lost its leader still names that member as the leader,
-    // until another one is elected.
+    // While the cluster is unavailable, show the reported leader as a follower. The report may be outdated, because a node keeps
+    // naming its previous leader until a new one is elected.
     let role = match member.role {
         Role::Leader if !diagnosis.is_available => Role::Follower,
         role => listed_role(role),

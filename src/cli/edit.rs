@@ -23,7 +23,7 @@ use crate::kv::{bytes, read_input};
 use crate::output::{Terminal, readable};
 use crate::password::SHELL_VARIABLE;
 
-/// Longest suffix of a key that is used as a file extension, such as `properties`.
+/// If a key ends in an extension of at most this length, such as `properties`, the file that the editor opens gets that extension too.
 const EXTENSION_BYTES: usize = 16;
 
 pub(super) async fn run(
@@ -55,13 +55,14 @@ pub(super) async fn run(
     Ok(Exit::Done)
 }
 
-/// Writes the value to a file in a new private directory, which keeps the editor's swap and backup files private too.
+/// Writes the key's value to a file for the editor, and returns the file's directory and path. The directory is new and only the
+/// user can access it, so the editor's swap and backup files stay private too.
 fn write_draft(old: &KeyValue) -> io::Result<(TempDir, PathBuf)> {
     let dir = tempfile::Builder::new()
         .prefix("aspen-edit-")
         .permissions(Permissions::from_mode(0o700))
         .tempdir()?;
-    // Editors choose their syntax by the extension.
+    // Give the file the key's extension, because editors choose their syntax highlighting by it.
     let key = PathBuf::from(readable(&old.key));
     let extension = key.extension().filter(|extension| extension.len() <= EXTENSION_BYTES);
     let path = dir.path().join("value").with_extension(extension.unwrap_or_default());
@@ -98,9 +99,9 @@ async fn edit(
 async fn run_editor(path: &Path) -> Result<(), CliError> {
     let mut named = ["VISUAL", "EDITOR"].into_iter().filter_map(|name| env::var(name).ok());
     let editor = named.find(|editor| !editor.trim().is_empty()).unwrap_or_else(|| "vi".to_owned());
-    // Ctrl-C and Ctrl-\ are meant for the editor, and must not end this process.
+    // Catch SIGINT and SIGQUIT while the editor runs. Ctrl-C and `Ctrl-\` are meant for the editor, and must not end this process.
     let _caught = (signal(SignalKind::interrupt())?, signal(SignalKind::quit())?);
-    // As in git, the environment variable that names the editor holds a shell command, such as `code --wait`.
+    // Run the editor through a shell. As in git, `VISUAL` or `EDITOR` may hold a command with arguments, such as `code --wait`.
     let script = format!("trap : INT QUIT; {editor} \"$1\"");
     let status = Command::new("/bin/sh")
         .args(["-c", &script, "sh"])

@@ -26,11 +26,12 @@ use self::password::PasswordError;
 use crate::hints::quoted;
 use crate::local_node::LocalNode;
 
-/// The advice about a missing or wrong token. It replaces the node's advice, which is about an HTTP header.
+/// The advice printed for a missing or wrong token. It replaces the node's advice, which mentions an HTTP header instead of the
+/// command's flags.
 const TOKEN_ACTION: &str =
     "pass the file that contains the token with --token-file FILE, or set ASPEN_TOKEN_FILE";
 
-/// The advice if the token file holds a ticket.
+/// The advice printed if the token file holds a ticket (the credential for `aspen connect`) instead of a bearer token.
 const TICKET_ACTION: &str = "get a token from `aspen client add NAME --token` on a member. A client ticket opens a tunnel instead, with `aspen connect --ticket-file FILE`";
 
 /// The advice that is printed with a rejected login or token if the cluster has user authentication enabled.
@@ -45,13 +46,14 @@ pub enum Exit {
     NotFound,
     /// The command line or its input is wrong.
     Usage,
-    /// The cluster cannot serve.
+    /// The cluster is unreachable, has no quorum, or is not bootstrapped yet.
     Unavailable,
     /// The cluster refused the request.
     Refused,
     /// A change may or may not have taken effect.
     OutcomeUnknown,
-    /// The exit code of the child command, or 128 plus the number of a signal.
+    /// The exit code of a program that `aspen` has run for the user. If a signal killed that program, it is 128 plus the
+    /// signal's number.
     Command(u8),
 }
 
@@ -104,7 +106,7 @@ pub(super) enum CliError {
     KeyExists { key: String },
     #[error("the lock '{name}' is held by {holder}; the command was not run")]
     LockHeld { name: String, holder: String, action: &'static str },
-    /// A key or a value violates a limit.
+    /// A key or a value violates a limit, such as its maximum size.
     #[error(transparent)]
     Limit(#[from] KvError),
     #[error(transparent)]
@@ -129,8 +131,8 @@ pub(super) enum CliError {
     AmbiguousName { wanted: String, members: String },
     #[error("a backup is binary, and standard output is a terminal")]
     BackupToTerminal,
-    /// A backup could not be written to the standard output. This is an error even if the reader has only closed the pipe, which
-    /// other commands do not treat as a failure.
+    /// A backup could not be written to the standard output. Other commands ignore a pipe that its reader has closed. For a
+    /// backup, that is an error too, because the backup is then incomplete.
     #[error("the backup is incomplete, because standard output cannot be written: {0}")]
     BackupCutOff(io::Error),
     #[error(
@@ -518,7 +520,7 @@ impl CliError {
     }
 }
 
-/// Whether the client has tried only one address, which is on this machine, and nothing listens there.
+/// Whether `error` says that the connection was refused at the only address tried, and that address is on this machine.
 fn is_refused_locally(error: &ClientError) -> bool {
     let ClientError::Unreachable { tried, reason, outcome_unknown: None, .. } = error else { return false };
     reason.contains(&rustix::io::Errno::CONNREFUSED.to_string())

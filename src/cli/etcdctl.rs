@@ -1,10 +1,11 @@
 //! Hints for users who type the commands and flags of `etcdctl`.
 //!
-//! A command line that `aspen` rejects is read again as one of `etcdctl`. The hint explains the difference, and gives
-//! the `aspen` command with the user's own arguments. If `aspen` has none, it gives the `etcdctl` command for the same
-//! cluster.
+//! When `aspen` rejects a command line, this module parses the line again in `etcdctl`'s syntax. The hint explains how the two
+//! programs differ, and suggests the equivalent `aspen` command with the user's own arguments. If there is no equivalent, the
+//! hint suggests an `etcdctl` command for the same cluster.
 //!
 //! # Invariants
+//!
 //! - A hint runs nothing, and never repeats a password.
 //! - A suggested `aspen` command parses, and covers the same keys as the command that was typed.
 
@@ -24,7 +25,8 @@ use self::translate::{Equivalent, caution, translate};
 use super::args::Cli;
 use super::hints::Words;
 
-/// The hint for a rejected command line, if it has the syntax of `etcdctl`.
+/// Builds the hint for a command line that `aspen` rejected. Returns `None` unless the line uses a command or flag in
+/// `etcdctl`'s syntax.
 pub(super) fn hint(arguments: &[OsString]) -> Option<String> {
     let (connection, rest) = Connection::split_off(arguments);
     // Give no hint for `restore` or `undo` with `--key`. There, the flag selects the keys to change, and is not etcdctl's TLS
@@ -48,8 +50,8 @@ pub(super) fn hint(arguments: &[OsString]) -> Option<String> {
         Equivalent::Aspen(words) if !connection.needs_etcdctl() => connection.aspen(&words),
         _ => call.and_then(|call| connection.etcdctl(&call.words()?)),
     };
-    // Suggest no command that contains something like a password. That text would be hidden when the hint is printed, so the
-    // pasted command would do something else.
+    // Drop the suggested command if any part of it looks like a password. That part would be masked when the hint is printed, so
+    // the pasted command would do something else.
     let command = command.filter(|command| {
         printable::without_passwords(&printable::without_passwords_of_arguments(command)) == *command
     });
@@ -67,8 +69,8 @@ pub(super) fn hint(arguments: &[OsString]) -> Option<String> {
     Some(lines.join("\n"))
 }
 
-/// Whether `aspen` rejects the syntax of a command. An invalid value does not count, because clap's error explains
-/// that best.
+/// Whether `aspen`'s parser rejects `command` for any reason other than an invalid argument value. An invalid value needs no
+/// hint, because clap's error explains it best.
 fn has_other_syntax(command: &Words) -> bool {
     command.parse::<Cli>().is_err_and(|error| error.kind() != ErrorKind::ValueValidation)
 }

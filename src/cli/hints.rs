@@ -1,5 +1,5 @@
-//! Suggested commands that work when they are pasted: quoted for the shell, and with the flags that the user needed to
-//! reach the cluster.
+//! Builds the commands that messages suggest to the user, so that they work when pasted. Each is quoted for the shell, and
+//! repeats the user's connection flags, such as `--addr`.
 
 use std::borrow::Cow;
 use std::ffi::{OsStr, OsString};
@@ -13,8 +13,8 @@ use clap::error::ErrorKind;
 
 use super::args::{Cli, Globals};
 
-/// Suggested commands that get none of the user's flags, because they are meant for another node or user, or need no
-/// node.
+/// Commands that are suggested without the user's connection flags, such as `--addr`. Each is meant for another node or another
+/// user, or contacts no node.
 const FOR_ELSEWHERE: [&str; 7] = [
     "backup --check",
     "client add",
@@ -25,7 +25,7 @@ const FOR_ELSEWHERE: [&str; 7] = [
     "ticket new",
 ];
 
-/// The arguments of a command. They are displayed with the quotes that a shell needs.
+/// A command's argument list. `Display` prints it with shell quoting.
 #[derive(Clone, Default)]
 pub(super) struct Words(Vec<OsString>);
 
@@ -40,19 +40,20 @@ impl Words {
         self
     }
 
-    /// Appends a flag without a value, if it is set.
+    /// Appends the flag `name`, which takes no value, if `is_set` is true.
     pub(super) fn switch(self, name: &str, is_set: bool) -> Self {
         if is_set { self.then(&[name]) } else { self }
     }
 
-    /// Appends a flag, if it has a value.
+    /// Appends the flag `name` and its `value`. Appends nothing if `value` is `None`.
     pub(super) fn flag(self, name: &str, value: Option<impl AsRef<OsStr>>) -> Self {
         let Some(value) = value else { return self };
         let flag = [OsStr::new(name), value.as_ref()];
         if looks_like_flag(flag[1]) { self.then(&[flag.join(OsStr::new("="))]) } else { self.then(&flag) }
     }
 
-    /// Appends positional arguments. No flag may follow them.
+    /// Appends positional arguments, with `--` before them if any of them looks like a flag. The caller must therefore append no
+    /// flags afterwards.
     pub(super) fn operands(self, operands: &[impl AsRef<OsStr>]) -> Self {
         self.switch("--", operands.iter().any(|operand| looks_like_flag(operand.as_ref()))).then(operands)
     }
@@ -77,7 +78,8 @@ pub(super) fn looks_like_flag(word: &OsStr) -> bool {
     word.len() > 1 && word.as_bytes().starts_with(b"-")
 }
 
-/// The flags with which the user reaches the cluster.
+/// The connection flags that the user passed, such as `--addr` and `--user`, with their values. Suggested commands repeat them
+/// to reach the same cluster.
 pub(super) struct Reach(Vec<(&'static str, OsString)>);
 
 impl Reach {
@@ -101,7 +103,7 @@ impl Reach {
         Self(given.filter(|(_, value)| !value.as_bytes().starts_with(b"/run/credentials/")).collect())
     }
 
-    /// The command line that runs a command of `aspen` against the same cluster.
+    /// Builds the shell command line that runs `aspen` with the user's connection flags and then `command`.
     pub(super) fn aspen(&self, command: &Words) -> String {
         self.program_except(&[]).then(command.as_slice()).to_string()
     }
@@ -125,11 +127,13 @@ impl Reach {
             addresses.iter().filter(|list| list.contains(',')).flat_map(|list| list.split(',')).collect();
         let words: Vec<&str> = command.split(' ').collect();
         let words = match &words[..] {
-            // `init` takes one address, and only the user knows which.
+            // The user gave several addresses, but `init` takes only one. Show a placeholder, because only the user knows which
+            // node to initialize.
             ["init", ..] if !several.is_empty() => [&["--addr", "NODE_ADDRESS"], &words[..]].concat(),
-            // The suggested command confirms a cluster ID at one address. Drop that `--addr`, so that the user's own flags
-            // apply: the ID must be confirmed for all of the cluster's addresses. If the user gave no `--addr`, the command
-            // reaches the local node without one, as before.
+            // The suggestion has the form `--addr ONE --cluster-id ID`, which confirms a cluster ID for one address. Drop that
+            // `--addr` so that the user's own address list is used, because the ID must be confirmed for all of the cluster's
+            // addresses. If the user gave no `--addr`, none is needed: the suggested command reaches the local node, as the
+            // user's command did.
             ["--addr", one, rest @ ..]
                 if (several.contains(one) || addresses.is_none())
                     && rest.first() == Some(&"--cluster-id") =>

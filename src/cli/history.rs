@@ -86,8 +86,8 @@ impl Listing<'_, '_> {
 
     async fn of_backup(&mut self, stored: &Stored<'_>, selection: Selection) -> Result<(), CliError> {
         let HistoryArgs { from, since, rev, at, .. } = *self.args;
-        // A single backup, unlike a chain, cannot be read at a chosen time or revision. Any such flag is passed on only so that
-        // it is refused.
+        // A single backup, unlike a chain of backups, cannot be read at a chosen time or revision. If the user gave a time or
+        // revision anyway, pass it to `verified`, which refuses it.
         let source = stored.verified(self.terminal, rev.or(from), at.or(since), &selection)?;
         history::of_backup(Rows::of_backup(&source, selection)?, |event| self.add(event)).await
     }

@@ -1,14 +1,15 @@
-//! `aspen import`: copies a running etcd as of one revision, and then mirrors its changes until it is interrupted.
+//! `aspen import`: copies a running etcd as of one revision, and then mirrors its changes until the command is interrupted.
 //!
-//! The source etcd is read twice. The first pass checks that everything fits into the cluster. The second sends the data as a
-//! restore that keeps the source's revision numbers.
+//! The source etcd is read twice. The first pass checks that everything fits into the destination cluster. The second uploads
+//! the data like a backup that is being restored, and keeps the source's revision numbers.
 //!
 //! # Invariants
+//!
 //! - The cluster gets all keys or none. The exception is a cluster that does not support such a restore, and is filled by
 //!   ordinary writes ([`plain`]).
 //! - No key that a client has written in the cluster is overwritten.
-//! - However many keys the source has, memory holds only one page of keys or one revision's changes, and the source's leases,
-//!   users and roles.
+//! - Memory use does not grow with the number of keys. The import holds only one page of keys or one revision's changes, plus
+//!   the source's leases, users and roles.
 
 mod check;
 mod follow;
@@ -99,7 +100,8 @@ pub(super) async fn import(
     Ok(Exit::Done)
 }
 
-/// Logs in to the source, and checks that the destination cluster is empty and is not the source itself.
+/// Logs in to the source, and checks that the destination cluster is empty and is not the source itself. Returns whether the
+/// destination supports a restore that keeps the source's revisions.
 async fn ensure_empty(client: &KvClient, source: &SourceStore<'_>) -> Result<Support, CliError> {
     let first = RangeRequest { limit: 1, keys_only: true, ..KeyRange::all().into() };
     if !client.read(first).await?.range.kvs.is_empty() {
@@ -113,7 +115,8 @@ async fn ensure_empty(client: &KvClient, source: &SourceStore<'_>) -> Result<Sup
     catalog::support(client).await
 }
 
-/// Copies everything in one restore.
+/// Copies the source's keys, leases, users and roles to the destination cluster as one atomic restore. Returns the `Follower`
+/// that can then mirror the source's later changes.
 async fn restore<'c>(
     client: &'c KvClient,
     source: &'c SourceStore<'c>,
@@ -159,8 +162,8 @@ struct Staged {
 }
 
 async fn stage(client: &KvClient, source: &SourceStore<'_>, id: RestoreId) -> Result<Staged, CliError> {
-    // Read the revision to copy before listing the leases. A lease that is granted too late to be listed is then newer than that
-    // revision, so no copied key can be attached to it.
+    // Read `revision`, at which the keys are copied, before listing the leases. A lease that is granted after the listing is
+    // then newer than `revision`, so no copied key can be attached to it.
     let revision = source.revision().await?;
     let users = Users::read(source).await?;
     let listed = source.optional(source.lease_ids().await)?.unwrap_or_else(|error| {
@@ -207,7 +210,8 @@ async fn stage(client: &KvClient, source: &SourceStore<'_>, id: RestoreId) -> Re
     Ok(Staged { revision, keys, ttls_s, users, commit })
 }
 
-/// Copies all keys by ordinary writes.
+/// Copies all keys with ordinary writes instead of a restore, so their revisions are not kept. Returns the `Follower` that can
+/// then mirror the source's later changes.
 async fn copy_plainly<'c>(
     client: &'c KvClient,
     source: &'c SourceStore<'c>,

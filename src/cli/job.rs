@@ -20,20 +20,21 @@ use crate::error::CliError;
 use crate::password::SHELL_VARIABLE;
 use crate::signals::Caught;
 
-/// Longest time that processes get to end by themselves, before they get a stronger signal.
+/// How long a job's processes get to exit on their own, before they are sent a stronger signal (SIGTERM or SIGKILL).
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Pause between two checks whether signalled processes have exited.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How many times a signal is sent if every process of the job must get it. Once is not enough, because a process can start a
-/// child after it was found and before it gets the signal.
+/// How many times `force` searches for the job's processes and signals them. One round is not enough, because a process can
+/// start a child between being found and being signalled.
 const ROUNDS_MAX_COUNT: usize = 10;
 
 /// Longest expected delay, on a busy machine, between the sending of a signal and its handling in this process.
 const CATCH_DELAY_MAX: Duration = Duration::from_millis(250);
 
-/// The unit of a process's start time in `/proc`, on all architectures that Aspen supports.
+/// Length of a clock tick in milliseconds, on all architectures that Aspen supports. `/proc` reports a process's start time in
+/// these ticks.
 const TICK_MS: u64 = 10;
 
 /// The error for a process of the job that cannot be signalled, because it runs as another user, as under `sudo`. It holds the
@@ -44,21 +45,23 @@ pub(super) struct Denied(i32);
 
 pub(super) struct Job {
     child: Child,
-    /// An idle shell that shows whether a signal was sent to the job too, and not only to this process. It is started after the
-    /// command, so a signal that kills it was sent while the command already existed.
+    /// An idle shell that detects whether a signal was sent to the job too, and not only to this process. If a signal kills the
+    /// shell, the job got it too. The shell is started after the job's command, so the command already existed when such a
+    /// signal was sent.
     witness: Witness,
     /// The environment variable that identifies the job's processes, as `NAME=VALUE`.
     marker: String,
-    /// The job's processes as they were found when the last signal was handled. The list keeps them known even after their
-    /// parents have exited.
+    /// The job's processes, as found by the last search, which runs whenever a signal is handled. Keeping the list lets later
+    /// searches recognize them after their parents have exited.
     found: Vec<Process>,
     has_got_sigterm: bool,
     command_ended_at: Option<Instant>,
 }
 
 impl Job {
-    /// Starts a command, which gets SIGTERM if this process dies. The environment variable `marker` identifies the
-    /// job's processes, even after their parents have exited.
+    /// Starts `command` as a job. The command gets SIGTERM if this process dies. `marker` names an environment variable that is
+    /// set to a value unique to this job. The job's processes inherit it, so they can be found even after their parents have
+    /// exited.
     pub(super) fn start(mut command: Command, marker: &str) -> Result<Self, CliError> {
         let job = format!("{}-{}", std::process::id(), aspen_model::clock::now_ms());
         let child = spawn(command.env(marker, &job))
@@ -73,8 +76,9 @@ impl Job {
         })
     }
 
-    /// Waits for the command, and for the processes that the job had when a signal came. Any other processes count as
-    /// daemons that the command started on purpose. This is cancel-safe.
+    /// Waits for the command to exit, and returns its status. If the job was signalled, also waits for the processes that it had
+    /// at that time. Any other processes are taken for daemons that the command started on purpose, and are not waited for. This
+    /// is cancel-safe.
     pub(super) async fn wait(&mut self) -> io::Result<ExitStatus> {
         let status = self.child.wait().await?;
         if status.signal().is_some() && self.command_ended_at.is_none() {
@@ -92,8 +96,8 @@ impl Job {
         Ok(status)
     }
 
-    /// Forwards to the job a signal that this process has caught, unless the sender has signalled the job too. Getting the
-    /// signal twice would interrupt the cleanup that the job began the first time.
+    /// Forwards the signal `caught` to the job, except to processes that already got it directly from its sender. A second
+    /// delivery would interrupt the cleanup that the first one started.
     pub(super) async fn forward(&mut self, caught: Caught) -> Result<(), Denied> {
         let signal = caught.signal;
         if [Signal::USR1, Signal::USR2].contains(&signal) {
@@ -109,8 +113,8 @@ impl Job {
             return self.signal(signal);
         }
         self.has_got_sigterm |= signal == Signal::TERM;
-        // The job has got the signal too, but perhaps only those of its processes that share this process's group. The others
-        // get it below. For example, `timeout` moves to a group of its own.
+        // The sender signalled the job too, but perhaps only the processes in this process's group. The loop below signals those
+        // in other groups. For example, `timeout` moves itself to a group of its own.
         let own_group = Process::read(std::process::id().cast_signed()).map(|own| own.group);
         self.found.sort_by_key(|process| process.start_time);
         for process in self.found.clone() {
@@ -135,14 +139,15 @@ impl Job {
         let mut sent = Ok(());
         self.find_processes(|id| match kill(id, signal) {
             Ok(()) if signal == Signal::STOP => {}
-            // A stopped process acts on a signal only once it continues.
+            // Also send SIGCONT, because a stopped process does not act on the signal until it is resumed.
             Ok(()) => kill(id, Signal::CONT).unwrap_or_default(),
             denied => sent = denied,
         });
         sent
     }
 
-    /// Sends SIGKILL, SIGSTOP or SIGCONT to all processes, also to those that begin meanwhile.
+    /// Sends `signal` (SIGKILL, SIGSTOP or SIGCONT) to all of the job's processes. It does so repeatedly, to reach processes
+    /// that are started in the meantime.
     pub(super) fn force(&mut self, signal: Signal) -> Result<(), Denied> {
         // Sending a signal adds all of the job's processes to `found`, including daemons that it started on purpose. Restore the
         // list afterwards, so that `wait` does not wait for those daemons after the job was suspended and resumed.
@@ -187,7 +192,8 @@ impl Job {
         }
     }
 
-    /// Sends SIGTERM to all processes, and kills those that still run at the given time.
+    /// Ends the job by the deadline `at`. Sends SIGTERM to its processes unless they already got it, waits for them until `at`,
+    /// and then sends SIGKILL to any that remain.
     pub(super) async fn end_by(&mut self, at: Instant) -> Result<(), Denied> {
         if !self.has_got_sigterm {
             // Ignore a failure here. A process that cannot be signalled may still exit by itself, or get the signal from `sudo`,
@@ -225,7 +231,7 @@ struct Process {
     id: i32,
     parent: i32,
     group: i32,
-    /// The start time distinguishes this process from a later one with the same ID.
+    /// When the process started, in clock ticks since boot. It distinguishes this process from a later one with the same ID.
     start_time: u64,
 }
 
@@ -235,7 +241,8 @@ impl Process {
         entries.filter_map(|entry| Self::read(entry.file_name().to_str()?.parse().ok()?))
     }
 
-    /// Reads fields 3 to 5 and 22 of `proc_pid_stat(5)`. A zombie counts as ended.
+    /// Reads the state, parent, group and start time of process `id` from `/proc` (fields 3 to 5 and 22 in `proc_pid_stat(5)`).
+    /// Returns `None` if the process does not exist or is a zombie.
     fn read(id: i32) -> Option<Self> {
         let stat = fs::read(format!("/proc/{id}/stat")).ok()?;
         let after_name = stat.rsplit(|byte| *byte == b')').next()?;

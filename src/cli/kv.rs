@@ -49,8 +49,9 @@ pub(super) async fn put(
         Ok(_) => Err(CliError::KeyExists { key: readable(&key) }),
         Err(error) => Err(explain_id(error, args.lease.unwrap_or(0)).into()),
     };
-    // Revoke the lease that was granted for `--ttl` only if the put was certainly refused. After other errors, the put may have
-    // succeeded, and revoking would delete its key. Or the cluster may be down, and revoking would wait for it.
+    // If the put failed, revoke the lease that was granted for `--ttl`, but only if the put was definitely refused. If its
+    // outcome is unknown, the put may have succeeded, and revoking would delete the key. If the cluster is unavailable, revoking
+    // would only wait for it.
     let is_refused = |error: &CliError| !matches!(error.exit(), Exit::OutcomeUnknown | Exit::Unavailable);
     if granted.is_some() && result.as_ref().is_err_and(is_refused) {
         client.revoke_lease(lease).await.ok();
@@ -72,7 +73,7 @@ pub(super) async fn del(
     args: DelArgs,
 ) -> Result<Exit, CliError> {
     let range = match args.key.map(bytes) {
-        // An empty prefix probably comes from an unset shell variable, and would delete every key.
+        // Refuse an empty prefix. It probably comes from an unset shell variable, and would delete every key.
         Some(prefix) if args.prefix && prefix.is_empty() => return Err(CliError::EmptyPrefix),
         Some(prefix) if args.prefix => KeyRange::prefix(prefix),
         Some(key) => KeyRange::key(key),
@@ -92,7 +93,7 @@ pub(super) async fn del(
     Ok(Exit::Done)
 }
 
-/// Lists and counts the keys of a range at one revision.
+/// Implements `aspen del --dry-run`: lists and counts the keys in `range`, all read at one revision, and deletes nothing.
 async fn preview_del(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
@@ -142,7 +143,8 @@ pub(super) async fn txn(
     Ok(if reply.succeeded() { Exit::Done } else { Exit::NotFound })
 }
 
-/// A [`WriteReplyForm`] whose keys also have hexadecimal lease IDs.
+/// The JSON output of `aspen txn`. It is a [`WriteReplyForm`] in which each leased key of a range result also shows its lease ID
+/// in hexadecimal.
 #[derive(Serialize)]
 struct TxnOutput {
     revision: u64,
@@ -191,7 +193,7 @@ fn print_results(terminal: &mut Terminal<'_>, reply: &Reply) -> Result<(), CliEr
                     terminal.line(&format!("   {}  {}", readable(&kv.key), cell(&kv.value)))?;
                 }
             }
-            // A transaction in JSON cannot contain a nested transaction.
+            // A nested transaction's result cannot occur here, because the JSON input cannot express a nested transaction.
             Some(Response::ResponseTxn(_)) | None => {}
         }
     }

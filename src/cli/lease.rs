@@ -73,8 +73,8 @@ async fn keep_alive(
     }
 }
 
-/// If `error` says that the lease `id` is unknown and the ID was typed with digits only, extends the error's advice. The user
-/// may have copied a decimal ID from JSON output, but arguments are hexadecimal.
+/// Adds advice to a `lease_not_found` error if the lease ID `id` was typed with decimal digits only. The user may have copied a
+/// decimal ID from JSON output, whereas arguments are read as hexadecimal. Other errors are returned unchanged.
 pub(super) fn explain_id(mut error: ClientError, id: u64) -> ClientError {
     if let ClientError::Refused { error, .. } = &mut error
         && error.code == "lease_not_found"

@@ -76,7 +76,8 @@ pub fn run(
     known: Option<KnownClusters>,
     terminal: Terminal<'_>,
 ) -> Pin<Box<dyn Future<Output = Exit> + '_>> {
-    // As a trait object, the future is compiled once in this crate, and not again in each binary.
+    // Return the future as a trait object, so that it is compiled once in this crate, and not again in each binary that calls
+    // this function.
     Box::pin(run_command(cli, known, terminal))
 }
 
@@ -93,10 +94,11 @@ async fn run_command(mut cli: Cli, known: Option<KnownClusters>, mut terminal: T
     if !json {
         warnings.iter().for_each(|warning| terminal.note(&format!("warning: {warning}")));
     }
-    // With `--user`, no token is sent.
+    // Remember which token file is used, to explain an error later. With `--user`, the file is ignored and its token is not sent.
     let token_file = cli.globals.token_file.clone().filter(|_| cli.globals.user.is_none());
-    // Ignore the remembered cluster IDs if the command contacts no node, for example if it reads only a backup. After a
-    // recovery, the addresses may be remembered with different IDs, and that error must not stop such a command.
+    // `known` holds the cluster ID that was last seen at each address. Ignore it if the command contacts no node, for example if
+    // it only reads a backup. After a cluster recovery, the stored IDs may differ between the addresses. That is an error, but
+    // it must not stop such a command.
     let known = known.filter(|_| cli.command.uses_addresses());
     let result = match client_for(&mut cli, known.clone(), &mut terminal).await {
         Ok(client) => dispatch(cli, &client, known.as_ref(), &mut terminal).await,
@@ -117,7 +119,7 @@ async fn run_command(mut cli: Cli, known: Option<KnownClusters>, mut terminal: T
     })
 }
 
-/// The client of a command, which is logged in if a user is named.
+/// Builds the client that the command will use, and logs it in if a user was named.
 async fn client_for(
     cli: &mut Cli,
     known: Option<KnownClusters>,
@@ -142,8 +144,8 @@ async fn client_for(
     let warning = match client.log_in().await {
         Ok(Some(_)) => return Ok(client),
         Ok(None) => "warning: authentication is disabled, so the user's password and roles are not checked",
-        // Without a quorum, the login can fail even if authentication is disabled, because a node needs a quorum to confirm
-        // that. `status` and `doctor` then run without the login.
+        // The login can fail for lack of a quorum even if authentication is disabled, because a node needs a quorum to confirm
+        // that it is disabled. In that case, run `status` and `doctor` without logging in.
         Err(error) if is_diagnostic && matches!(error.code(), "no_quorum" | "timeout") => {
             globals.login = None;
             client = client_with(globals, None, known)?;
@@ -190,7 +192,8 @@ fn client_with(
     if let Some(login) = &globals.login {
         builder = builder.login(login.clone());
     }
-    // With `--timeout`, the client retries for that entire time, even if no node is reachable.
+    // With `--timeout`, the client retries for that entire time, even if no node is reachable. Without it, the client fails
+    // early if it finds no node or no quorum.
     builder = match globals.timeout {
         Some(timeout) => builder.timeout(timeout),
         None if io::stderr().is_terminal() => builder.impatient(),
@@ -279,8 +282,8 @@ async fn dispatch(
             if args.iroh.is_empty() {
                 return bench::over_http(nodes, terminal, args).await;
             }
-            // CPU time is measured only with `--addr`, because the default address may not be that of a node under
-            // load.
+            // Report the nodes' CPU time only if the user named the nodes with `--addr`. The default address may belong to a
+            // node that this benchmark does not load.
             let measured = (!globals.addr.is_empty()).then_some(nodes);
             Box::pin(bench::over_iroh(measured, terminal, args)).await
         }

@@ -1,9 +1,10 @@
-//! Finds the client port of this machine's node, and its token, in the node's settings.
+//! Reads the settings file of the node on this machine, to find the node's client port and token.
 //!
-//! A file that cannot be read or understood counts as absent: it is the node's job to report it.
+//! A file that cannot be read or parsed is treated as missing, because reporting it is the node's job.
 //!
 //! # Invariants
-//! The node's token goes only to the node's own port or socket.
+//!
+//! The node's token is sent only to the node's own port or socket.
 
 use std::env;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
@@ -14,19 +15,21 @@ use aspen_client::token::HttpToken;
 use aspen_client::{Address, home, text};
 use serde::Deserialize;
 
-/// The settings of the systemd unit.
+/// Path of the node's settings file when systemd runs the node as `aspen.service`. It is used unless `ASPEN_CONFIG` names
+/// another file.
 const SETTINGS_FILE: &str = "/etc/aspen/aspen.toml";
 
-/// The file in which systemd gives the node's token to `aspen.service`, wherever the original is kept. Only root can read it.
+/// Path of the systemd credential that holds the node's token for `aspen.service`. It does not depend on where the original
+/// token file is kept. Only root can read it.
 const TOKEN_CREDENTIAL: &str = "/run/credentials/aspen.service/http-token";
 
 /// Largest settings file that a node accepts.
 const SETTINGS_MAX_BYTES: u64 = 1024 * 1024;
 
-/// The address of a node without `http_addr`.
+/// The address on which a node listens for clients if its settings have no `http_addr`.
 pub(super) const DEFAULT_ADDR: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 4600);
 
-/// The settings that matter to a client.
+/// The settings of this machine's node that a client needs to connect to it.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct LocalNode {
@@ -54,7 +57,7 @@ impl LocalNode {
     }
 
     fn read(path: &Path) -> Self {
-        // Opening a pipe would block.
+        // Read only a regular file, because opening a named pipe would block.
         let text = path.is_file().then(|| text::read(path, SETTINGS_MAX_BYTES).ok()).flatten();
         text.and_then(|text| toml::from_str(&text).ok()).unwrap_or_default()
     }
@@ -94,8 +97,8 @@ impl LocalNode {
         if let Ok(addr) = address.authority().parse() {
             return is_own(addr);
         }
-        // `address` has a host name, which may resolve to another machine when the client connects. Only TLS would notice that,
-        // so a name is accepted only with TLS.
+        // `address` has a host name instead of an IP address. The name may resolve to another machine by the time the client
+        // connects, and only TLS would detect that. So accept a name only with TLS.
         let is_verified = self.has_tls() && address.has_tls();
         is_verified && address.authority().to_socket_addrs().is_ok_and(|mut all| all.all(is_own))
     }
@@ -105,7 +108,7 @@ impl LocalNode {
         set.filter(|addr: &SocketAddr| addr.port() != 0).unwrap_or(DEFAULT_ADDR)
     }
 
-    /// Where the node listens.
+    /// Returns the address at which a client on this machine can reach the node's client port.
     pub fn address(&self) -> Address {
         let mut addr = self.http_addr();
         if addr.ip().is_unspecified() {
@@ -117,16 +120,16 @@ impl LocalNode {
         format!("{scheme}://{addr}").parse().expect("a socket address with a port is valid")
     }
 
-    /// The node's address for a client that verifies the host name in the TLS certificate. It is the first advertised `https://`
-    /// URL if the node has TLS and such a URL, and otherwise the address on which the node listens.
+    /// Returns the node's address for a client that verifies the host name in the TLS certificate. If the node has TLS, this is
+    /// its first advertised `https://` URL. Without TLS or such a URL, it is the address on which the node listens.
     pub fn certified_address(&self) -> Address {
         let mut advertised = self.advertise_client_urls.iter().filter_map(|url| url.parse().ok());
         advertised.find(Address::has_tls).filter(|_| self.has_tls()).unwrap_or_else(|| self.address())
     }
 }
 
-/// Whether `addr` is an address of this machine. If it is, the kernel uses it as the source address of a socket that connects to
-/// it. So this connects a UDP socket, which sends nothing, and compares the socket's source address with `addr`.
+/// Whether `addr` is an address of this machine. The test connects a UDP socket to `addr`, which sends nothing, and looks at the
+/// source address that the kernel chose. That equals `addr` only if `addr` is local.
 fn is_of_this_machine(addr: SocketAddr) -> bool {
     let any: IpAddr =
         if addr.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };

@@ -1,4 +1,4 @@
-//! Locks and elections: one client at a time holds a name.
+//! `aspen lock` and `aspen elect`. Both queue for a name that only one client can hold at a time.
 
 use std::ffi::OsStr;
 use std::ops::ControlFlow::{self, Break, Continue};
@@ -22,28 +22,30 @@ use super::outage::Outage;
 use super::output::{Terminal, cell, readable};
 use super::signals::{Caught, Signals};
 
-/// A job is killed this long before its lock's lease can expire, because finding the job's processes takes a moment.
+/// How long before the lock's lease can expire the job is killed. The margin is needed because finding the job's processes takes
+/// a moment.
 const KILL_MARGIN: Duration = Duration::from_millis(100);
 
-/// Limits the time that the command gets to stop before its lock may be lost: at most the lease's time to live divided by this
-/// number. The rest of the time to live is left for renewals, which may have to wait for an election.
+/// If lease renewals fail, the job is told to stop some time before the lease can expire. That time is at most the lease's time
+/// to live divided by this number. The rest of the time to live is left for renewal attempts, which may have to wait for a
+/// leader election.
 const STOP_PART_OF_TTL: u32 = 4;
 
 /// Timeout for releasing a lock after a signal. It is long enough for the client to move on from an unresponsive member, and for
 /// the cluster to elect a leader.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Delay between a signal such as that of Ctrl-Z and the suspension of the job. A program such as an editor needs this time to
-/// restore the terminal, after which it sends the signal again.
+/// Delay between catching a suspend signal, such as Ctrl-Z, and stopping the job with SIGSTOP. A program such as an editor needs
+/// this time to restore the terminal, after which it sends the suspend signal again.
 const SUSPEND_DELAY: Duration = Duration::from_millis(100);
 
 /// The advice if another client holds the lock.
 const HELD_ACTION: &str = "try again later, or with a longer --wait";
 
-/// The advice if the first key in the queue is an ordinary key, and not that of a lock.
+/// The advice if a lock is blocked by an ordinary data key under the lock's name, and not by another client that holds the lock.
 const ORDINARY_KEY_ACTION: &str = "choose a name with no other keys under it: any older key blocks a lock";
 
-/// Runs a command while a lock is held.
+/// `aspen lock`: acquires the lock, runs the user's command while holding it, and then releases it.
 pub(super) async fn lock(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
@@ -105,9 +107,9 @@ async fn run_locked(
             }
         };
         suspension.suspend();
-        // This process has just been resumed. If it was suspended for long, too little time is left to renew the lease. The
-        // shell has resumed the job too, which may now have run without the lock. So this is an error even if the job has
-        // succeeded.
+        // This process has just been resumed, and the user's shell has resumed the job too. After a long suspension, too little
+        // time is left to renew the lease, and the job may already have run without the lock. In that case, stop the job and
+        // fail, even if the job has succeeded.
         if Instant::now() + stop_timeout >= guard.ends_at() {
             if Instant::now() + KILL_MARGIN >= guard.ends_at() {
                 // Another client may hold the lock by now. Kill the job at once, so that its suspended processes do not wake up
@@ -137,8 +139,9 @@ async fn stop(job: &mut Job, lease_ends_at: Instant, terminal: &mut Terminal<'_>
     });
 }
 
-/// Forwards signals to a job. Returns `Break` when the job has exited, and `Continue` when it is suspended and this
-/// process must suspend too. It runs concurrently with the renewals, so no signal delays them.
+/// Forwards caught signals to `job` until the job exits or is suspended. Returns `Break` with the exit code if it exited.
+/// Returns `Continue` if it was suspended, and the caller must then suspend this process too. The lease is renewed concurrently,
+/// so signal handling does not delay renewals.
 async fn supervise(
     job: &mut Job,
     signals: &mut Signals,
@@ -165,7 +168,8 @@ async fn supervise(
         } else if let Err(denied) = job.forward(caught).await {
             terminal.note(&format!("the lock is held until the command has ended: {denied}"));
         }
-        // A steady stream of signals must neither hide the job's end nor keep the renewals from running.
+        // Wait briefly for the job after each signal. Otherwise a steady stream of signals could keep this loop from noticing
+        // the job's exit, and keep the lease renewals from running.
         if let Ok(status) = timeout(POLL_INTERVAL, job.wait()).await {
             return Ok(Break(status?.into()));
         }
@@ -181,8 +185,9 @@ struct Claim {
 }
 
 impl Claim {
-    /// Waits until this client holds the name. After a signal, it leaves the queue and returns the signal's exit
-    /// code. A key that stayed in the queue would block the name until its lease expired.
+    /// Waits until this client holds the lock or leadership `name`, and returns its guard. If a signal arrives first, leaves the
+    /// queue and returns the signal's exit code as `Ok(Err(_))`. Leaving matters because this client's key in the queue would
+    /// block others until its lease expired.
     async fn acquire(
         self,
         client: &KvClient,
@@ -210,8 +215,8 @@ impl Claim {
         Ok(Err(caught.exit()))
     }
 
-    /// Queues for the name until `wait` has passed or `leave` is cancelled. It queues again if its lease expires
-    /// during an outage.
+    /// Joins the queue for `name`, and waits until this client holds it. Gives up with an error once `wait` has passed or
+    /// `leave` is cancelled. If the client's lease expires during an outage, it joins the queue again.
     async fn queue(
         &self,
         client: &KvClient,
@@ -226,8 +231,8 @@ impl Claim {
             Err(error @ ClientError::Refused { .. }) if error.is_unavailable() => None,
             holder => holder?,
         };
-        // Cron sends a mail whenever a command prints anything. So without a terminal, this note is printed only if an ordinary
-        // key blocks the lock, because that wait may never end.
+        // Tell the user who holds the lock. Without a terminal, stay quiet, because cron mails any output of a command. The
+        // exception is a lock that an ordinary data key blocks, because that wait may never end.
         if let Some(holder) = holder
             && (terminal.is_interactive || is_ordinary(&holder))
             && !terminal.is_json()
@@ -257,8 +262,9 @@ impl Claim {
     }
 }
 
-/// Whether a key under a lock's name is an ordinary key, and not the key of a client that holds or waits for the lock. Such a
-/// client's key ends in the ID of its lease. An ordinary key may block the lock forever, even if it has a lease.
+/// Whether `key`, found under a lock's name, is an ordinary data key instead of a lock key. A lock key belongs to a client that
+/// holds or awaits the lock, and ends in the ID of its own lease. An ordinary key may block the lock forever, even if it has a
+/// lease.
 fn is_ordinary(key: &KeyValue) -> bool {
     key.lease == 0 || !key.key.ends_with(format!("/{:x}", key.lease).as_bytes())
 }
@@ -274,7 +280,8 @@ fn describe(holder: &KeyValue) -> String {
     }
 }
 
-/// Releases a lock or a leadership. Returns `None` if it gives up, which it does [`RELEASE_TIMEOUT`] after a signal.
+/// Releases the lock or leadership that `guard` holds, and returns the result. If a signal has been caught or arrives meanwhile,
+/// waits at most [`RELEASE_TIMEOUT`] more, and returns `None` if that runs out.
 async fn release(client: &KvClient, guard: Held, signals: &mut Signals) -> Option<Result<(), ClientError>> {
     // Read the key before releasing the lock, to find a member that answers: a read moves on from an unresponsive member after a
     // second. The write that releases the lock then goes to the member that answered.

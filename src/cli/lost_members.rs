@@ -7,19 +7,20 @@ use super::error::CliError;
 use super::hints::Reach;
 use super::output::Terminal;
 
-/// The members that the answering node does not reach. There is at least one.
+/// The members that are unreachable from the node that answered `aspen status`. The list is never empty.
 pub(super) struct LostMembers<'a> {
     status: &'a ClusterStatus,
     lost: Vec<&'a Member>,
 }
 
 impl<'a> LostMembers<'a> {
-    /// Returns `None` if all members answer, or if the node takes no part in the cluster, and so cannot judge them.
+    /// Collects the members that the queried node cannot reach. Returns `None` if there are none. Also returns `None` if the
+    /// queried node itself takes no part in the cluster, because it then cannot judge the others.
     pub(super) fn of(ClusterOverview { status, nodes }: &'a ClusterOverview) -> Option<Self> {
         let view = |node_id| nodes.iter().find(|view| view.node_id == node_id);
         let vitals = view(status.node_id).and_then(|own| own.report.as_ref()?.vitals.as_ref());
-        // Detect whether the node is kept out of its cluster by one of its findings (the problems that it reports about itself).
-        // In that case, `status.detail` begins with that finding's message.
+        // A node's findings are the problems that it reports about itself. If one of them keeps the node out of its cluster,
+        // `status.detail` begins with that finding's message. Check for that case.
         let mut findings = vitals.into_iter().flat_map(|vitals| &vitals.findings);
         let takes_part = !findings.any(|finding| status.detail.starts_with(&finding.message))
             && !matches!(status.state, NodeState::Removed | NodeState::Stopping | NodeState::WaitingForInit);
@@ -44,8 +45,8 @@ impl<'a> LostMembers<'a> {
         let voters = self.status.members.iter().filter(|member| member.role != Role::Learner).count();
         let lost_voters = self.lost.iter().filter(|member| member.role != Role::Learner).count();
         match (voters - lost_voters).checked_sub(voters / 2 + 1) {
-            // Too few voters are reachable for a quorum, but the node still reports `serving`. It notices unreachable voters
-            // before its quorum times out.
+            // Too few voters are reachable for a quorum, but the node still reports `serving`. This happens because the node
+            // notices unreachable voters before the timeout after which it declares its quorum lost.
             None if self.status.state == NodeState::Serving => {
                 ", so the cluster may have just lost its quorum"
             }

@@ -1,4 +1,4 @@
-//! Warnings about arguments that are valid, but rarely meant. The command still runs as it was typed.
+//! Warnings about arguments that are valid but probably not what the user intended. The command still runs as it was typed.
 
 use std::env;
 use std::ffi::OsStr;

@@ -1,4 +1,4 @@
-//! Finds members by their names. It never guesses: a name must be exactly that of one member.
+//! Resolves member names to node IDs. A name must match exactly one member; partial or ambiguous names are errors.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +25,7 @@ pub(super) async fn id(client: &KvClient, wanted: MemberRef) -> Result<NodeId, C
     Ok(ids(client, &[wanted]).await?.pop_first().expect("a member has an ID"))
 }
 
-/// The ID of one of `members`.
+/// Returns the node ID of the member in `members` that has the `wanted` ID or name. Fails if no member or several members match.
 pub(super) fn find(members: &[Member], wanted: &MemberRef) -> Result<NodeId, CliError> {
     let is_wanted = |member: &&Member| match wanted {
         MemberRef::Id(id) => member.node_id == *id,

@@ -21,7 +21,8 @@ use super::output::{Terminal, time_of};
 
 pub(super) const NONE: &str = "-";
 
-/// Prints a table with a row for each member. A row shows what the member reports about itself or, if it is unreachable, since when.
+/// Prints a table with one row per member, followed by the warnings that the members report. A row shows the member's own report
+/// or, if the member is unreachable, the time since when it has been.
 pub(super) fn print_table(terminal: &mut Terminal<'_>, overview: &ClusterOverview) -> Result<(), CliError> {
     let own = overview.nodes.iter().find(|view| view.node_id == overview.status.node_id);
     let paths = own.and_then(|own| own.report.as_ref()).map(|report| report.peers.as_slice());
@@ -65,8 +66,8 @@ pub(super) fn print_table(terminal: &mut Terminal<'_>, overview: &ClusterOvervie
 }
 
 fn reachable_row(status: &ClusterStatus, node_id: NodeId, report: &NodeReport, path: String) -> Vec<String> {
-    // For the node that was queried, take the state from `status`. That is newer than the node's `report`, which it made before
-    // it waited for the reports of the other members.
+    // For the queried node, take the state from `status` instead of `report`. `status` is newer, because the node made its own
+    // report first and then waited for the other members' reports.
     let state = if node_id == status.node_id { status.state } else { report.state };
     vec![
         node_id.to_string(),
@@ -94,7 +95,7 @@ fn unreachable_row(view: &NodeView, role: String, path: String) -> Vec<String> {
     vec![view.node_id.to_string(), role, state, unknown(), unknown(), unknown(), unknown(), unknown(), path]
 }
 
-/// The kind of path from the answering node to another one, and its round-trip time.
+/// Formats the network path from the queried node to a peer as a table cell: "direct" or "relay", and the round-trip time.
 pub(super) fn path_cell(path: &PeerPath) -> String {
     let kind = match path.path_type {
         Some(PathType::Direct) => "direct",
@@ -227,8 +228,8 @@ pub(super) fn disk_line(disk: &DiskStatus) -> String {
     line
 }
 
-/// Returns the role that a table shows for a member. It can differ from the reported role, because a node that has lost its
-/// leader still lists the former leader as the leader until another one is elected.
+/// Returns the role that a table shows for `member`. A candidate is shown as a follower. So is the listed leader if the queried
+/// node has lost its leader, because that node keeps listing the former leader until another one is elected.
 pub(super) fn shown_role(status: &ClusterStatus, member: &Member) -> Role {
     listed_role(role_in(status.state, member.role))
 }
@@ -247,7 +248,8 @@ pub(super) fn listed_role(role: Role) -> Role {
     }
 }
 
-/// Prints the times and ages of the last backup and of a chain, if the node reports them.
+/// Prints one line about backups, if the node reports any backup status. It gives the time of the last backup and the time up to
+/// which the backup chain can be restored, each with its age.
 pub(super) fn print_backups(
     terminal: &mut Terminal<'_>,
     backups: Option<BackupStatus>,

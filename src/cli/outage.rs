@@ -7,16 +7,18 @@ use aspen_model::ClusterId;
 
 use super::output::Terminal;
 
-/// Pause before a retry. It is short compared with the shortest lease.
+/// Pause before a failed call is retried. It is short compared with a lease's minimum time to live.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
-/// A failure starts a new outage if more than this time has passed since the previous failure. Within one outage, failures are
-/// at most 20 s apart.
+/// A failure counts as a new outage, and is reported again, if more than this time has passed since the previous failure. The
+/// value is well above the 20 s that can pass between two failures of one outage.
 const OUTAGE_GAP: Duration = Duration::from_secs(60);
 
-/// Decides whether a failed call is made again.
+/// Decides whether a long-running command retries a call that failed because of a cluster outage. It also remembers what it has
+/// printed, so that each outage is reported once.
 pub(super) struct Outage {
-    /// Whether `--timeout` was given. The client has then already retried for that time, so the command fails.
+    /// Whether `--timeout` was given. If so, the client has already retried a failed call for that long, so the command fails
+    /// instead of retrying again.
     has_timeout: bool,
     /// The errors that were already printed during this outage, so that each is printed once. `Some(id)` means that the wrong
     /// cluster `id` has answered, and `None` stands for any other error.
@@ -29,8 +31,9 @@ impl Outage {
         Self { has_timeout: timeout.is_some(), reported: Vec::new(), failed_at: Instant::now() }
     }
 
-    /// Pauses before a retry. It prints one note for each outage, and one for each unrelated cluster that answers
-    /// during it. Returns the error instead if waiting cannot resolve it, or if `--timeout` was given.
+    /// Handles a failed call by sleeping, after which the caller retries. Prints one note per outage, and one for each wrong
+    /// cluster that answers during the outage. Returns `error` instead if waiting cannot resolve it, or if `--timeout` was
+    /// given.
     pub(super) async fn pause(
         &mut self,
         terminal: &mut Terminal<'_>,
@@ -52,7 +55,9 @@ impl Outage {
         Ok(())
     }
 
-    /// Warns as soon as a watch has lost the cluster. The error with the cause comes much later, when the call fails.
+    /// Prints a note that a watch has lost its connection to the cluster and will resume. The note is needed because the error
+    /// with the cause comes much later, when the call fails. Prints nothing if `--timeout` was given or the outage is already
+    /// reported.
     pub(super) fn warn_of_lost_watch(&self, terminal: &mut Terminal<'_>) {
         if !self.has_timeout && self.reported.is_empty() {
             terminal.note("the watch has lost the cluster, and will resume without a gap");

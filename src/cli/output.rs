@@ -1,8 +1,9 @@
-//! The streams that a command reads from and prints to, and how bytes look there.
+//! The standard streams of a command, and the formatting of results, errors and raw bytes for them.
 //!
 //! # Invariants
+//!
 //! - Results are escaped here if they go to a terminal. A pipe gets them unchanged.
-//! - The standard error is always escaped, because it often ends in a log. Errors and notes have no passwords.
+//! - The standard error is always escaped, because it often ends up in a log. Errors and notes contain no passwords.
 
 use std::io::{self, Read, Write};
 
@@ -18,7 +19,7 @@ use super::colour::{BAD, Colours, STRONG};
 use super::error::CliError;
 use crate::hints::Reach;
 
-/// Characters of a value that a table shows.
+/// Maximum number of a value's characters that a table cell shows. A longer value is truncated.
 const CELL_MAX_CHARS: usize = 60;
 
 /// The three standard streams.
@@ -50,7 +51,7 @@ impl Terminal<'_> {
         self.highlighted(text, (Style::new(), ""), "")
     }
 
-    /// Prints a line of which the middle part has a colour.
+    /// Prints `before`, `text` and `after` as one line on the standard output, with `text` in the given style.
     pub(super) fn highlighted(
         &mut self,
         before: &str,

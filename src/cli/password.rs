@@ -1,4 +1,4 @@
-//! Passwords from a file, the environment or the terminal, and never from an argument.
+//! Reads passwords from a file, an environment variable or a terminal prompt. A password is never accepted as a command-line argument.
 
 use std::env;
 use std::fs::File;
@@ -17,14 +17,15 @@ use crate::error::password::PasswordError;
 use crate::kv::read_input;
 use crate::output::Terminal;
 
-/// The environment variable in which the interactive shell passes its password to its commands. A command removes it
-/// before it starts another program.
+/// The environment variable through which the interactive `aspen` shell passes the user's password to the commands that it runs.
+/// Those commands remove it from the environment of any program that they start.
 pub(super) const SHELL_VARIABLE: &str = "ASPEN_SHELL_PASSWORD";
 
 /// Longest line that a Linux terminal delivers.
 const TYPED_LINE_BYTES: usize = 4096;
 
-/// The name and the password to log in with, if a user was named.
+/// Returns the user name and password to log in with, or `None` if no user was named. The password comes from a file, an
+/// environment variable or a prompt, in that order.
 pub(super) fn of_user(globals: &Globals) -> Result<Option<(String, String)>, CliError> {
     let inherited = || variable("ASPEN_USER").filter(|_| globals.token_file.is_none());
     let user = match globals.user.clone().or_else(inherited) {
@@ -35,8 +36,8 @@ pub(super) fn of_user(globals: &Globals) -> Result<Option<(String, String)>, Cli
         None if globals.password_file.is_some() => return Err(PasswordError::NoUser.into()),
         None => return Ok(None),
     };
-    // If the password file is a pipe, the interactive shell has already drained it, and passes the password in its
-    // variable.
+    // Skip a password file that is not a regular file if `SHELL_VARIABLE` is set. Such a file is a pipe that the interactive
+    // shell has already read, and the shell passes the password in that variable.
     let is_readable = |path: &PathBuf| path.is_file() || variable(SHELL_VARIABLE).is_none();
     let password = if let Some(path) = file_of(globals).filter(is_readable) {
         read_file(&path)?
@@ -49,7 +50,8 @@ pub(super) fn of_user(globals: &Globals) -> Result<Option<(String, String)>, Cli
     Ok(Some((user, password)))
 }
 
-/// A warning if a token file overrides `ASPEN_USER`, because the token may have more permissions than that user.
+/// Returns a warning if `ASPEN_USER` is ignored because a token file is given. The user should know, because the token may have
+/// more permissions than `ASPEN_USER` has.
 pub(super) fn ignored_user_warning(globals: &Globals) -> Option<&'static str> {
     let is_ignored =
         globals.user.is_none() && globals.token_file.is_some() && variable("ASPEN_USER").is_some();
@@ -137,7 +139,8 @@ fn line_of(bytes: &[u8]) -> Result<String, PasswordError> {
     }
 }
 
-/// Opens `/dev/tty` for a prompt, because the standard input may carry a value.
+/// Opens `/dev/tty` for a password prompt. The prompt cannot use the standard input, which may carry the command's data. Returns
+/// `None` if neither the standard input nor the standard error is a terminal.
 fn open_terminal() -> Option<File> {
     let is_attended = io::stdin().is_terminal() || io::stderr().is_terminal();
     is_attended.then(|| File::options().read(true).write(true).open("/dev/tty").ok())?

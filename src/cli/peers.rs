@@ -1,4 +1,4 @@
-//! `aspen peer`: the nodes that one node knows, and their addresses.
+//! `aspen peer`: lists, adds and removes the peers that the queried node knows, with their addresses.
 
 use aspen_client::{KvClient, printable};
 use aspen_model::json::{Connection, KnownPeer};

@@ -1,4 +1,4 @@
-//! `aspen get`, `range` and `export`: the keys of one revision, from the cluster or from a backup.
+//! `aspen get`, `aspen range` and `aspen export`. Each reads keys as of a single revision, from the cluster or from a backup.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
@@ -128,7 +128,8 @@ pub(super) async fn range(
     Ok(Exit::Done)
 }
 
-/// The command that continues a listing at `from`, after it stopped at its limit.
+/// Builds the `aspen range` arguments that list the next page after a listing stopped at `--limit`. The page starts at the key
+/// `from`, and is read from the same revision and source.
 fn next_page(args: &RangeArgs, from: &[u8], revision: Revision, backup: Option<PathBuf>) -> Words {
     let words = Words::of(&["range"])
         .flag("--prefix", args.prefix.as_ref())
@@ -139,7 +140,8 @@ fn next_page(args: &RangeArgs, from: &[u8], revision: Revision, backup: Option<P
     of_same_state(words, &args.state, revision, backup)
 }
 
-/// Adds the flags with which a command reads the same revision of the same source.
+/// Appends flags to the suggested command `words`, so that it reads the same data as the current command: the same `revision`,
+/// from the same cluster or `backup`.
 fn of_same_state(words: Words, state: &StateArgs, revision: Revision, backup: Option<PathBuf>) -> Words {
     let words = words
         .flag("--rev", backup.as_deref().is_none_or(is_chain).then(|| revision.to_string()))
@@ -147,7 +149,8 @@ fn of_same_state(words: Words, state: &StateArgs, revision: Revision, backup: Op
     with_backup(words, backup.as_deref(), &state.offline.source)
 }
 
-/// Prints keys as they come: a table for each page, or one JSON array.
+/// Prints the keys of `aspen range` page by page, as they arrive. Each page becomes a table, or plain lines with `--keys-only`.
+/// With `--json`, all pages form one array.
 struct Listing {
     keys_only: bool,
     printed: usize,

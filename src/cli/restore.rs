@@ -1,8 +1,8 @@
-//! `aspen restore`: replaces all keys and leases of a cluster by those of a backup, and adds its users.
+//! `aspen restore`: replaces all keys and leases of a cluster with those of a backup, and adds the backup's users.
 //!
-//! The file is read twice: once to verify it before a byte is sent, and once to send it. The cluster stages
-//! the upload, and applies it only when it is complete and its checksums match.
-//! With `--prefix`, `--key` or `--match`, [`selected`] puts some keys back instead.
+//! The backup file is read twice: once to verify it before anything is sent, and once to send it. The cluster stages the upload,
+//! and applies it only when it is complete and its checksums match. With `--prefix`, `--key` or `--match`, the module
+//! [`selected`] restores only the matching keys instead.
 
 mod plan;
 mod preview;
@@ -87,7 +87,8 @@ async fn replace_all(
     Ok(Exit::Done)
 }
 
-/// Begins the restore, and prints how many keys it will replace.
+/// Begins a restore in the cluster, and returns its ID. If the cluster already has keys, this fails unless `replace` is set, and
+/// otherwise prints how many keys will be replaced.
 async fn begin(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
@@ -118,13 +119,14 @@ async fn begin(
         }
         Err(error) => return Err(error.into()),
     }
-    // The ID must be new, because the cluster ignores a repeated `begin` with the same ID.
+    // Use a new restore ID for this second `begin`, because the cluster ignores a `begin` whose ID it has already seen.
     let id = RestoreId::random();
     client.restore_step(&RestoreStep::begin(id, revision, replace)).await?;
     Ok(id)
 }
 
-/// Sends the catalog and all chunks.
+/// Uploads the backup to the restore `id`, without committing it: first the catalog (users, roles, clients and leases), and then
+/// all chunks of keys. Returns the `Plan` that says how much of the catalog was sent.
 async fn stage(
     client: &KvClient,
     source: &Source,
@@ -142,7 +144,8 @@ async fn stage(
     }
     let bar = key_bar("restore");
     bar.set_length(checked.keys);
-    // If the file has changed since it was verified, the commit fails, because it compares the checksums.
+    // The file need not be verified again. If it has changed since it was verified, the commit fails, because the commit
+    // compares the upload with the verified checksums.
     while let Some(part) = reader.next_part()? {
         if let Decoded::Chunk { number, checksum, keys, rows } = part {
             client.restore_step(&RestoreStep::chunk(id, number, checksum, rows)).await?;

@@ -37,7 +37,7 @@ use crate::{password, usage};
 
 const PROMPT: &str = "aspen> ";
 
-/// Default timeout of the request with which the shell finds out, at its start, which cluster answers. It leaves time to try a
+/// Default timeout of the health request that the shell sends at startup to see which cluster answers. It leaves time to try a
 /// second member if the first is unresponsive.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -51,7 +51,7 @@ the history, Ctrl-L clears the screen, and Ctrl-D exits.
 A line that begins with a space is not saved in the history.
 Write spaces as 'a b' or a\\ b, and other bytes as \\n or \\x1b outside quotes.";
 
-/// The shell, with the flags that it was started with.
+/// The interactive `aspen` shell. It holds the global flags that it was started with, and passes them on to each command.
 pub struct Shell {
     globals: Globals,
     flags: ArgMatches,
@@ -89,7 +89,8 @@ impl Shell {
         }
     }
 
-    /// Says which cluster answers, or why none does. Fails only for flags with which no command could work.
+    /// Reads the user's password if needed, and prints the shell's greeting: which cluster and node answer, or why none does. An
+    /// unreachable cluster is not an error. This fails only if the flags or the password are such that no command could work.
     async fn greet(
         &mut self,
         known: Option<KnownClusters>,
@@ -163,15 +164,16 @@ impl Shell {
                 Ok(ControlFlow::Continue(())) => {}
                 Err(error) => self.print_error(terminal, &error),
             }
-            // The prompt would erase the last line of output if that line has no newline. So print a full row of spaces first:
-            // it wraps to a new line only if the cursor is in the middle of a line.
+            // The next prompt would erase the command's last line of output if that line has no newline. So print a full row of
+            // spaces and a carriage return. The spaces wrap to a new line only if the cursor was in the middle of a line.
             let columns = editor.dimensions().map_or(0, |(columns, _)| usize::from(columns));
             write!(terminal.stdout, "{:columns$}\r", "")?;
             terminal.flush()?;
         }
     }
 
-    /// Runs a typed line, or pasted lines until one of them fails. Breaks if the user asks to leave.
+    /// Runs the commands in `text`, which is one typed line or several pasted ones. If a command fails, the remaining ones are
+    /// skipped. Returns `Break` if a command is `exit`.
     fn run_text(
         &self,
         program: &Path,
@@ -198,8 +200,8 @@ impl Shell {
                         let line = terminal.colours.err(FAINT, hint) + "\n";
                         terminal.stderr.write_all(line.as_bytes()).ok();
                     }
-                    // These commands can exit with success after Ctrl-C. Stop after them, so that a Ctrl-C does not start the
-                    // next pasted line.
+                    // These commands can exit successfully after Ctrl-C, so success does not show that the user wants to
+                    // continue. Never run the remaining pasted lines after one of them.
                     let may_be_interrupted =
                         matches!(command, Some(Command::Lock(_) | Command::Elect(_) | Command::Watch(_)))
                             || matches!(&command, Some(Command::Backup(args)) if args.follow);
@@ -222,7 +224,8 @@ impl Shell {
         Ok(ControlFlow::Continue(()))
     }
 
-    /// The flags of the shell's own command line, except those that the typed command has too.
+    /// Returns the flags that the shell was started with, as arguments for the command `typed`. Flags that `typed` sets itself
+    /// are left out. So are `--user` and `--password-file` if `typed` has its own credentials.
     fn kept_flags(&self, typed: &ArgMatches) -> Vec<OsString> {
         let mut kept = Vec::new();
         for argument in Globals::command().get_arguments() {
@@ -248,12 +251,12 @@ impl Shell {
     }
 }
 
-/// Whether a typed command has credentials of its own, in place of the shell's login.
+/// Whether the typed command has its own `--user` or `--token-file`, which then replaces the shell's login.
 fn names_caller(typed: &ArgMatches) -> bool {
     ["user", "token_file"].iter().any(|id| typed.value_source(id) == Some(ValueSource::CommandLine))
 }
 
-/// The definition of the command line, with `exit` and the shell's help.
+/// Builds the clap definition for lines typed in the shell: `aspen`'s usual commands, plus `exit` and the shell's own help text.
 fn definition() -> clap::Command {
     let exit = clap::Command::new("exit").alias("quit").about("Leave the shell");
     Cli::command()
@@ -268,7 +271,7 @@ fn definition() -> clap::Command {
         })
 }
 
-/// An explanation for commands that wait without printing anything.
+/// Returns a short instruction, such as "type the value, then Ctrl-D", if `command` would otherwise wait without printing anything.
 fn hint(command: &Command) -> Option<&'static str> {
     match command {
         Command::Watch(_) => Some("watching; press Ctrl-C to stop"),

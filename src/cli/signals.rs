@@ -34,8 +34,8 @@ impl Caught {
         ExitStatus::from_raw(self.signal.as_raw()).into()
     }
 
-    /// Kills this process with the caught signal. The first process of a container cannot kill itself that way, so there this
-    /// returns an exit code instead.
+    /// Kills this process with the caught signal. A process with PID 1, as in a container, cannot kill itself that way. In that
+    /// case, this returns the signal's exit code instead.
     pub(super) fn die(self) -> io::Result<crate::Exit> {
         if std::process::id() != 1 {
             signal_hook::low_level::emulate_default_handler(self.signal.as_raw())?;
@@ -46,8 +46,8 @@ impl Caught {
     /// Suspends this process with the caught signal, which must be one that [suspends](Self::suspends). Returns when the process
     /// is resumed.
     ///
-    /// It raises the same signal again, and not SIGSTOP. If there is no shell that could resume the process, as under `ssh -t`,
-    /// the kernel ignores SIGTSTP and SIGTTIN. SIGSTOP would suspend the process permanently there.
+    /// It raises the caught signal again instead of SIGSTOP. This matters if no shell could resume the process, as under `ssh
+    /// -t`. The kernel then ignores SIGTSTP and SIGTTIN, whereas SIGSTOP would suspend the process permanently.
     #[expect(unsafe_code, reason = "no library restores the default action of a signal for a moment")]
     pub(super) fn suspend(self) {
         let signal = native::Signal::try_from(self.signal.as_raw()).expect("only named signals are caught");
@@ -55,7 +55,7 @@ impl Caught {
         // SAFETY: The default action runs no code of this process.
         let handler = unsafe { native::sigaction(signal, &default) }.expect("the signal was caught");
         native::raise(signal).expect("a process may signal itself");
-        // SAFETY: This is the handler that was installed a moment ago, unchanged.
+        // SAFETY: This reinstalls, unchanged, the handler that the call above replaced.
         unsafe { native::sigaction(signal, &handler) }.expect("the signal was caught");
     }
 }
@@ -63,7 +63,7 @@ impl Caught {
 pub(super) struct Signals {
     stream: SignalsInfo<WithRawSiginfo>,
     has_caught: bool,
-    /// The keyboard's SIGINT, if one has come.
+    /// The caught SIGINT, if the user has pressed Ctrl-C. A SIGINT sent by another process is not stored here.
     pub(super) ctrl_c: Option<Caught>,
 }
 
@@ -79,7 +79,7 @@ impl Signals {
         Ok(Self { stream, has_caught: false, ctrl_c: None })
     }
 
-    /// Waits for a signal, unless one has already been caught.
+    /// Waits for a signal that would end this process. Returns at once if such a signal was caught earlier.
     pub(super) async fn any(&mut self) {
         if !self.has_caught {
             self.next().await;

@@ -1,4 +1,4 @@
-//! Opens the backup or the chain that a command names, as of `--at` or `--rev`.
+//! Opens the backup file or backup chain that a command names. A chain is opened as of the time in `--at` or the revision in `--rev`.
 
 use std::path::Path;
 use std::time::Instant;
@@ -74,7 +74,8 @@ impl<'a> Stored<'a> {
         Target::Time(time_ms)
     }
 
-    /// The revision of the chain that `rev` or `at` names, if one of them is given.
+    /// Returns the revision that the user chose. The time `at` is looked up in the backup chain; without it, `rev` is returned
+    /// as it is. Returns `None` if neither is given.
     pub(crate) fn revision(
         &self,
         terminal: &mut Terminal<'_>,
@@ -96,8 +97,8 @@ impl<'a> Stored<'a> {
         Ok(chain::open(self.path, &self.access, target, part, &mut |note| terminal.note(note))?)
     }
 
-    /// Opens the selected keys. It verifies the entire backup first, so that the caller may print keys as it reads
-    /// them, and stop early.
+    /// Opens the backup as of `rev` or `at`, for reading the keys in `selection`. The entire backup is verified first, so the
+    /// caller may print keys as it reads them, and may stop early.
     pub(crate) fn verified(
         &self,
         terminal: &mut Terminal<'_>,
@@ -111,7 +112,7 @@ impl<'a> Stored<'a> {
     }
 }
 
-/// Adds the flags with which a suggested command reads the same backup.
+/// Appends `--backup` and the user's S3 and decryption flags to the suggested command `words`, so that it reads the same backup.
 pub(crate) fn with_backup(words: Words, backup: Option<&Path>, source: &SourceArgs) -> Words {
     let words = words
         .flag("--backup", backup)
@@ -123,7 +124,7 @@ pub(crate) fn with_backup(words: Words, backup: Option<&Path>, source: &SourceAr
     source.identity.iter().fold(words, |words, file| words.flag("--identity", Some(file)))
 }
 
-/// Warns of what the conversion of an etcd snapshot has left out.
+/// If `source` was converted from an etcd snapshot, prints the conversion's warnings about what it left out.
 pub(crate) fn warn_of_conversion(terminal: &mut Terminal<'_>, source: &Source) {
     for warning in source.converted().iter().flat_map(|converted| &converted.warnings) {
         terminal.note(&format!("warning: {warning}"));

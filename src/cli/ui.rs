@@ -1,6 +1,6 @@
-//! `aspen ui`: finds a member that answers, and opens its web console.
+//! `aspen ui`: finds a member that answers, and opens its web console in a browser.
 //!
-//! The browser gets the URL and nothing else. The console asks for the token itself.
+//! Only the URL is passed to the browser, and no credentials. The console itself asks the user for the token.
 
 use std::env;
 use std::io;
@@ -17,7 +17,8 @@ use super::client_of;
 use super::error::{CliError, Exit};
 use super::output::Terminal;
 
-/// A browser counts as started if it is still running after this time. A browser that finds no display exits sooner.
+/// How long to watch a launched browser for an early failure. If it is still running after this time, it counts as started. A
+/// browser that finds no display exits sooner.
 const BROWSER_START_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(
@@ -41,8 +42,8 @@ pub(super) async fn run(
     Ok(Exit::Done)
 }
 
-/// Queries all addresses at once, and returns a member that serves. Otherwise it returns any member that responds,
-/// because its console can show what is wrong.
+/// Queries all configured addresses concurrently, and returns the address of the first healthy member. If none is healthy,
+/// returns any member that responded, because its console can show what is wrong.
 async fn find_member(client: &KvClient, globals: &Globals) -> Result<Address, CliError> {
     let mut answers = FuturesUnordered::new();
     for address in globals.addresses() {
@@ -85,7 +86,7 @@ async fn start(program: &str, arguments: &[String], url: &str) -> io::Result<()>
     if !arguments.iter().any(|argument| argument.contains("%s")) {
         command.arg(url);
     }
-    // The browser outlives this command, and must not get a later Ctrl-C from this terminal.
+    // Start the browser in its own process group. It outlives this command, and must not get a later Ctrl-C from this terminal.
     command.process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     match tokio::time::timeout(BROWSER_START_TIMEOUT, command.spawn()?.wait()).await {
         Ok(Ok(status)) if !status.success() => Err(io::Error::other(status.to_string())),

@@ -92,8 +92,8 @@ fn read_chain(
     let part = Part::Keys(&|key| selection.contains(key));
     let source = stored.open(terminal, Some(args.revisions.before().0), None, part)?;
     let before = Rows::of_backup(&source, selection.clone())?;
-    // The backup chain must have this cluster's current ID. In another cluster, or in this one before a recovery gave it a new
-    // ID, the same revision numbers can stand for different changes.
+    // Refuse a backup chain that does not have this cluster's current ID. Its revision numbers may refer to different changes,
+    // because it is from another cluster, or from before a recovery gave this cluster a new ID.
     if before.cluster_id != client.cluster_id() {
         return Err(CliError::ForeignChain { path: path.to_owned() });
     }

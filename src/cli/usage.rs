@@ -1,6 +1,6 @@
-//! Parses the command line of this process, and reports what is wrong with it.
+//! Parses this process's command line, and reports usage errors.
 //!
-//! A join ticket or a password in the wrong place is not printed again: it is a secret.
+//! An error message never repeats a join ticket or a password that was typed in the wrong place, because both are secrets.
 
 use std::ffi::OsString;
 use std::io::{self, Write};
@@ -32,8 +32,8 @@ fn parse_or_exit<P: Parser>(report: fn(&clap::Error, &[OsString])) -> P {
     })
 }
 
-/// Prints clap's help or error. If there is a hint for users of `etcdctl`, it replaces clap's own tips, which would suggest
-/// something different.
+/// Prints clap's help or error. If the arguments use `etcdctl`'s syntax, the error ends with a hint about the equivalent
+/// command. The hint replaces clap's own tips, which would conflict with it.
 pub(super) fn print_with_hint(error: &clap::Error, arguments: &[OsString]) {
     let Some(hint) = error.use_stderr().then(|| etcdctl::hint(arguments)).flatten() else {
         return print(error, arguments);
@@ -58,10 +58,10 @@ fn print(error: &clap::Error, arguments: &[OsString]) {
     }
 }
 
-/// The text of an error, escaped and without passwords.
+/// Returns the text of clap's `error` as it is safe to print: with control characters escaped and passwords hidden.
 fn shown(error: &clap::Error, arguments: &[OsString]) -> String {
-    // Look for passwords in the complete arguments too. For a comma-separated list, clap quotes only the refused item, which may
-    // be a fragment of a password and not recognisable on its own.
+    // Search the complete arguments for passwords too, and not only the values that clap quotes. From a comma-separated list,
+    // clap quotes only the refused item. That item may be a fragment of a password, and not recognisable on its own.
     let given = arguments.iter().cloned().chain(env::var_os("ASPEN_ADDR"));
     let text = given.fold(error.to_string(), |text, given| {
         printable::without_passwords_of(&text, &given.to_string_lossy())
@@ -71,7 +71,7 @@ fn shown(error: &clap::Error, arguments: &[OsString]) -> String {
     printable::lines(&printable::without_passwords(&text))
 }
 
-/// The flags and values that an error repeats.
+/// Returns the flags and values that clap quotes in the message of `error`.
 fn quoted(error: &clap::Error) -> impl Iterator<Item = &str> {
     error.context().filter_map(|(_, value)| match value {
         ContextValue::String(value) => Some(value.as_str()),

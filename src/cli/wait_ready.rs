@@ -23,10 +23,10 @@ use super::error::{CliError, Exit};
 use super::local_node::LocalNode;
 use super::output::Terminal;
 
-/// The socket of the systemd unit.
+/// The Unix socket on which a node that runs as the systemd unit reports whether it is ready.
 const UNIT_SOCKET: &str = "/run/aspen/ready.sock";
 
-/// Longest wait by default, which is also the time that a new node has to join.
+/// Default time that `aspen wait-ready` waits for the node. It equals the time that a new node is allowed for joining its cluster.
 const WAIT_DEFAULT_S: u64 = 60;
 
 /// Pause between two polls.
@@ -35,10 +35,12 @@ const POLL_INTERVAL_MS: u64 = 200;
 /// Timeout of one poll. It is longer than the node's own timeout for a read.
 const POLL_TIMEOUT_MS: u64 = 10_000;
 
-/// Timeout of the request that asks the client port why the node is not ready. The node answers from memory.
+/// Timeout of the health request that fetches the reason after `/readyz` has failed. It can be short, because the node answers
+/// from memory.
 const REASON_TIMEOUT_MS: u64 = 500;
 
-/// Largest response that is read from the Unix socket. The reason why a node is not ready has at most one message for each member.
+/// Maximum size of the response that is read from the readiness socket. It is enough, because the reason why a node is not ready
+/// contains at most one message per member.
 const ANSWER_MAX_BYTES: u64 = 64 * 1024;
 
 pub(super) async fn run(
@@ -80,8 +82,8 @@ pub(super) async fn run(
         return Err(CliError::NotReady { within, reason });
     }
     if globals.cluster_id.is_some() {
-        // Send one request through the client, so that it saves the ID of `--cluster-id` for later commands. It does so only
-        // after that cluster has answered.
+        // Send one request through `client`, so that it saves the `--cluster-id` value for later commands. The client saves an
+        // ID only after that cluster has answered one of its requests.
         client.health().await.ok();
     }
     terminal.line(if globals.json { r#"{"ready":true}"# } else { "the node is ready" })?;

@@ -20,24 +20,26 @@ use super::outage::Outage;
 use super::output::{Encoded, Leased, Terminal, cell, readable};
 use super::signals::Signals;
 
-/// Longest value in the environment of a command. Linux allows 128 KiB for a variable with its name.
+/// Largest key or value that is passed to the user's command in an environment variable. Linux limits a variable to 128 KiB,
+/// including its name.
 const VARIABLE_MAX_BYTES: usize = 127 * 1024;
 
 /// With `--sync`, the command runs once after each burst of changes. A burst ends when no key has changed for this time.
 const BURST_QUIET: Duration = Duration::from_millis(200);
 
-/// Longest burst. Keys that change all the time must not keep the command from running.
+/// With `--sync`, the longest wait for a burst of changes to end before the command runs anyway. Without this limit, keys that
+/// change constantly would keep it from ever running.
 const BURST_MAX: Duration = Duration::from_secs(2);
 
-/// Time after which `--sync` repeats a command that has failed, if no key changes before.
+/// With `--sync`, a failed command is run again after this time, or sooner if a watched key changes.
 const FAILED_RETRY: Duration = Duration::from_secs(5);
 
-/// Time between two reads of the cluster's revision, with which `--sync` checks that its watch keeps up. The watch counts as
-/// lagging if, at one read, it has not yet reached the revision of the previous read. This is longer than the 5 s between a
-/// member's progress notifications.
+/// Interval at which `--sync` reads the cluster's revision, to check that its watch keeps up. The watch counts as lagging if it
+/// has not reached a revision one interval after that revision was read. An idle watch advances only with progress
+/// notifications, so the interval is longer than the 5 s between them.
 const LAG_MAX: Duration = Duration::from_secs(7);
 
-/// A [`ChangesForm`] with hexadecimal lease IDs.
+/// One line of `aspen watch --json`: the changes of one revision. It is a [`ChangesForm`] that also shows lease IDs in hexadecimal.
 #[derive(Serialize)]
 struct Line {
     revision: u64,
@@ -55,7 +57,7 @@ impl Line {
     fn new(Changes { revision, events }: &Changes, encoding: Encoding) -> Result<Self, FormError> {
         let ChangesForm { revision, changes } = ChangesForm::new(*revision, events, encoding)?;
         let leases = events.iter().map(|event| event.kv.as_ref().map_or(0, |kv| kv.lease.cast_unsigned()));
-        // The previous values are dropped here, because this watch does not request them.
+        // Omit each change's previous value from the output, because this watch does not request previous values.
         let changes = changes.into_iter().zip(leases).map(|(change, lease)| match change {
             ChangeForm::Put { kv, .. } => Change::Put(Leased::new(kv, lease)),
             ChangeForm::Delete { key, .. } => Change::Delete { key },
@@ -107,7 +109,7 @@ struct Watcher<'a, 't> {
     outage: Outage,
     args: &'a WatchArgs,
     range: KeyRange,
-    /// The command, while it runs.
+    /// The user's command while it is running, and otherwise `None`.
     job: Option<Job>,
 }
 
@@ -129,7 +131,8 @@ impl Watcher<'_, '_> {
         let mut watch = self.client.watch(&self.range, from)?;
         loop {
             let changes = match watch.next_reporting(|| self.outage.warn_of_lost_watch(self.terminal)).await {
-                // The watch retries only if a node has answered before. Otherwise the address is probably wrong.
+                // Retry after an error only if some node has answered, now or earlier. If none ever has, the address is probably
+                // wrong, so fail.
                 Err(error)
                     if args.initial || watch.has_begun() || matches!(error, ClientError::Refused { .. }) =>
                 {
@@ -156,7 +159,8 @@ impl Watcher<'_, '_> {
         }
     }
 
-    /// Runs the command for the current state, and again whenever that state is out of date.
+    /// Implements `--sync`: runs the user's command once at the start, and again after each burst of changes to the watched
+    /// keys. A failed run is repeated, unless `--exit-on-failure` is set.
     async fn sync(&mut self) -> Result<Exit, CliError> {
         let mut kind = "start";
         loop {
@@ -176,8 +180,8 @@ impl Watcher<'_, '_> {
         }
     }
 
-    /// Waits until the watched keys have changed after `revision`, and that burst of changes has ended. It also returns if the
-    /// watch cannot show whether keys have changed: after a compaction, a restore or a rollback, or if the watch's member lags
+    /// Waits for a change to the watched keys after `revision`, and then for that burst of changes to end. Returns early if
+    /// changes may have been missed: after a compaction, a restore or a rollback, or if the member that serves the watch lags
     /// behind the cluster.
     async fn await_burst_after(&mut self, revision: Revision) -> Result<(), ClientError> {
         let mut watch = self.client.watch(&self.range, Some(revision.next()))?;
@@ -204,7 +208,8 @@ impl Watcher<'_, '_> {
         Ok(())
     }
 
-    /// Reads the cluster's revision, and the key if only one is watched.
+    /// Reads the cluster's current revision. If a single key is watched instead of a range, also returns that key with its
+    /// value, if it exists.
     async fn read(&self) -> Result<(Option<KeyValue>, Revision), ClientError> {
         let is_key = self.range.is_key();
         let read =
@@ -212,7 +217,8 @@ impl Watcher<'_, '_> {
         Ok((read.range.kvs.into_iter().next().filter(|_| is_key), read.revision))
     }
 
-    /// Runs the command for a change, waits for its end, and reports a failure.
+    /// Runs the user's command once, with the event described in `ASPEN_*` environment variables. Waits for it to exit, prints a
+    /// note if it failed, and returns its exit code.
     async fn run(&mut self, kind: &str, kv: Option<&KeyValue>, revision: Revision) -> Result<Exit, CliError> {
         let (program, arguments) = self.args.command.split_first().expect("the caller has a command");
         let mut command = Command::new(program);

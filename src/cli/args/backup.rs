@@ -12,7 +12,8 @@ use super::home_path;
 
 /// Arguments of `aspen backup`.
 #[derive(Debug, Args)]
-// `--identity` only decrypts. It is refused for a new backup, so that the user does not think that it encrypts.
+// Refuse `--identity` when taking a new backup. The flag only decrypts, and accepting it could make the user think that the
+// backup is encrypted.
 #[command(mut_arg("identity", |identity| identity.requires("check").conflicts_with_all(["force", "list", "keep"])))]
 pub struct BackupArgs {
     /// A file, s3://BUCKET/KEY, or - for standard output. With a final /, it is a directory, and the backup gets a name

@@ -7,7 +7,7 @@ use aspen_model::limits;
 
 const DAY_S: u64 = 86_400;
 
-/// Parses the time for which a command waits or runs.
+/// Parses how long a command waits or runs. The duration must be from 1 ms to 24 hours.
 pub(super) fn wait(text: &str) -> Result<Duration, String> {
     let allowed = Duration::from_millis(1)..=Duration::from_secs(DAY_S);
     parse(text).filter(|wait| allowed.contains(wait)).ok_or_else(|| {
@@ -38,8 +38,8 @@ pub(super) fn ticket_ttl_s(text: &str) -> Result<u64, String> {
     })
 }
 
-/// Parses `--full-every`, the time after which a new backup chain (a full backup and the changes after it) is started. The limit
-/// is a week, because a week's chain already has up to 200,000 files.
+/// Parses `--full-every`, the interval at which a new backup chain (a full backup and the changes after it) is started. The
+/// maximum is a week, because a chain of that length can already have 200,000 files.
 pub(super) fn chain_length(text: &str) -> Result<Duration, String> {
     let allowed = Duration::from_secs(1)..=Duration::from_secs(7 * DAY_S);
     let length = parse(text).filter(|length| allowed.contains(length));

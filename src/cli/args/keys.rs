@@ -50,7 +50,8 @@ pub struct StateArgs {
 
 /// Arguments that read a backup in place of the cluster.
 #[derive(Debug, Args)]
-// These flags require `--backup`. Without it, the user would read the cluster's keys and take them for a backup's.
+// Make the decryption and S3 flags require `--backup`. Otherwise, a user who forgot it would read the live cluster's keys, and
+// believe that they came from a backup.
 #[command(group = ArgGroup::new("backup_access").multiple(true).requires("backup")
     .args(["identity", "s3_endpoint", "s3_region", "s3_credentials_file", "s3_ca_cert"]))]
 pub struct OfflineArgs {

@@ -4,12 +4,12 @@ use std::str::FromStr;
 
 use aspen_model::{NodeId, ParseNodeIdError};
 
-/// A node ID or a member's name. They cannot be confused, because a name is never a number.
+/// Names a member by its node ID or by its name. Parsing is unambiguous, because a name is never a number.
 #[derive(Clone, Debug)]
 pub enum MemberRef {
     /// The member with this ID.
     Id(NodeId),
-    /// The only member with this name.
+    /// The member with this name. The name must belong to exactly one member.
     Name(String),
 }
 

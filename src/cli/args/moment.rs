@@ -56,7 +56,7 @@ const ZONED_FORMATS: [&str; 4] = ["%FT%T%.f%#z", "%F %T%.f%#z", "%FT%R%#z", "%F 
 const UTC_FORMATS: [&str; 3] = ["@%s%.f", "%FT%H-%M-%S%.fZ", "%Y%m%dT%H%M%S%3fZ"];
 
 fn parse_time_ms(text: &str) -> Option<u64> {
-    // `date -Ins` writes a decimal comma.
+    // Accept a decimal comma, as `date -Ins` writes it, and ` UTC` in place of `Z`.
     let plain = text.replace(',', ".").replace(" UTC", "Z");
     let zoned = ZONED_FORMATS.iter().find_map(|format| DateTime::parse_from_str(&plain, format).ok());
     let time = match zoned.or_else(|| DateTime::parse_from_rfc2822(text).ok()) {

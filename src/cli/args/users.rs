@@ -1,4 +1,4 @@
-//! Arguments of the commands about users, roles and authentication. They are those of `etcdctl`.
+//! Arguments of the commands about users, roles and authentication. The commands mirror those of `etcdctl`.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -57,7 +57,8 @@ pub struct AccountArgs {
     /// Read the new password from this file of mode 0600, or from standard input for - [default: ask on the terminal]
     #[arg(long, value_name = "FILE", value_parser = super::home_path())]
     pub new_password_file: Option<PathBuf>,
-    // A password after the name. It is refused later, because the parser's error would repeat it.
+    // Catches a password that was typed after the name by mistake. The command refuses it later. If clap refused it, clap's
+    // error message would print the password.
     #[arg(hide = true)]
     pub misplaced: Vec<OsString>,
 }

@@ -45,7 +45,7 @@ fn check_directory(terminal: &mut Terminal<'_>, args: &BackupArgs) -> Result<Exi
     let mut chains = Vec::new();
     let mut singles = Vec::new();
     let mut printed = Ok(());
-    // The check continues after a printing error, so that the exit code still reports a corrupt backup.
+    // Keep checking if printing fails, so that the exit code still reports a corrupt backup.
     let mut print = |line: String| {
         if !terminal.is_json() && printed.is_ok() {
             printed = terminal.line(&line);

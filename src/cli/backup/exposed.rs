@@ -10,7 +10,8 @@ use aspen_transport::secret_file;
 use crate::args::SourceArgs;
 use crate::output::Terminal;
 
-/// Checks the secret files that a command uses for the backup at `location`.
+/// Warns if other users can read one of the secret files in `args`. These are the age identity files and, if `location` is on
+/// S3, the S3 credentials file.
 pub(crate) fn warn_of_exposed_secrets(terminal: &mut Terminal<'_>, location: &Path, args: &SourceArgs) {
     let is_object = matches!(Location::parse(location), Ok(Location::Object { .. }));
     let credentials = s3::credentials_file(&args.access().s3, &s3::of_process).filter(|_| is_object);

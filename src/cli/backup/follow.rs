@@ -29,7 +29,8 @@ pub(crate) async fn run(
         return Err(StorageError::FollowWithoutDirectory { path: args.file.clone() }.into());
     }
     let recipients = Recipients::read(&args.recipient, &args.recipients_file)?;
-    // A trial run that rejects encryption keys which cannot be used together, before the command begins to wait for the cluster.
+    // Start an encryption and discard it, only to fail early if the recipients' keys cannot be used together. Otherwise, that
+    // error would appear only after waiting for the cluster.
     Encryption::begin(&recipients)?;
     let terminal = RefCell::new(terminal);
     let settings = Settings {

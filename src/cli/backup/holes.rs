@@ -1,4 +1,5 @@
-//! Formats the holes in backup chains for `--list` and `--check`. A hole is a period to which the keys cannot be restored.
+//! Formats the holes in backup chains for `--list` and `--check`. A hole is a period for which the chains cannot restore the
+//! state at a chosen time.
 
 use aspen_backup::chain::Hole;
 use aspen_backup::error::chain::describe;

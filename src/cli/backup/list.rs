@@ -12,7 +12,7 @@ use crate::args::BackupArgs;
 use crate::error::{CliError, Exit};
 use crate::output::Terminal;
 
-/// Lists the backups and then the chains, each the oldest first.
+/// Lists the single backups in a directory, and then its backup chains. Each list starts with the oldest.
 pub(crate) async fn list(terminal: &mut Terminal<'_>, args: &BackupArgs) -> Result<Exit, CliError> {
     let directory = Destination::new(&args.file, &args.source.access().s3)?.into_directory();
     let backups = retention::list(&directory).await?;

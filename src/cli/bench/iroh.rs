@@ -1,4 +1,4 @@
-//! The load of `aspen bench --iroh`: requests of the HTTP API, through one tunnel to each node.
+//! Sends the operations of `aspen bench --iroh`. They are ordinary HTTP API requests, carried by one iroh tunnel to each node.
 
 use std::path::Path;
 
@@ -28,7 +28,7 @@ pub(super) struct IrohSession {
 
 impl IrohTarget {
     pub(super) async fn open(key_file: &Path, tickets: &[NodeTicket]) -> Result<Self, ConnectError> {
-        // The first argument, a directory, can be empty because it is not used if a key file is given.
+        // Pass an empty path as the directory, because `resolve` ignores the directory if a key file is given.
         let identity = Identity::resolve(Path::new(""), Some(key_file), None)?;
         let nodes: Vec<Peer> = tickets.iter().cloned().map(Peer::from).collect();
         let endpoint = DirectEndpoint::open(identity.secret_key().clone(), nodes.clone()).await;

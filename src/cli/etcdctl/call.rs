@@ -1,4 +1,4 @@
-//! Reads a command in the syntax of `etcdctl`, without its global flags.
+//! Parses a command line in `etcdctl`'s syntax. The global flags must already have been removed.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
@@ -71,7 +71,8 @@ const COMMANDS: &[(&str, &str, &str)] = &[
     ("version", "", ""),
 ];
 
-/// Commands that today's `etcdctl` does not have, but that users may type: those of its API v2, and likely guesses.
+/// Commands that users may type although the current `etcdctl` does not have them: commands of its API v2, and likely guesses.
+/// The rows have the same format as in `COMMANDS`.
 const OTHER_COMMANDS: &[(&str, &str, &str)] = &[
     ("ls", "--prefix --recursive -r", ""),
     ("list", "--prefix", ""),
@@ -97,7 +98,7 @@ pub(super) struct Call {
     /// The command, with its subcommand.
     pub(super) name: &'static str,
     pub(super) operands: Vec<OsString>,
-    /// The program after `--` that `watch` and `lock` run.
+    /// The words after `--` in a `watch` or `lock` command: a program to run, and its arguments.
     pub(super) program: Vec<OsString>,
     /// The first given flag that `aspen` can neither translate nor ignore. If there is one, the command needs `etcdctl`.
     pub(super) unsupported: Option<&'static str>,
@@ -105,7 +106,8 @@ pub(super) struct Call {
 }
 
 impl Call {
-    /// Returns `None` for an unknown command or flag, such as a typing error.
+    /// Parses `words` as an `etcdctl` command with its flags and operands. Returns `None` if the command or a flag is unknown,
+    /// for example because of a typo.
     pub(super) fn parse(words: &[OsString]) -> Option<Self> {
         let words = if words.first()? == "help" { &words[1..] } else { words };
         let is_typed = |name: &str| {
@@ -195,8 +197,8 @@ impl Call {
                 None => words.then(&[flag]),
             };
         }
-        // Drop the value `-`, which means standard input to `aspen`. `etcdctl` would store the hyphen itself, and reads standard
-        // input if the value is missing.
+        // For `put KEY -`, drop the `-`. To `aspen` it means "read the value from standard input", but `etcdctl` would store a
+        // literal hyphen. `etcdctl` reads standard input when no value is given.
         let operands = match &self.operands[..] {
             [key, value] if self.name == "put" && value == "-" => std::slice::from_ref(key),
             all => all,
@@ -205,13 +207,15 @@ impl Call {
     }
 }
 
-/// Finds a flag in a list of [`COMMANDS`], and returns its name and whether it takes a value.
+/// Looks up the flag `name` in `list`, a space-separated flag list from a row of [`COMMANDS`]. Returns the flag's name and
+/// whether it takes a value.
 fn find_flag(list: &'static str, name: &str) -> Option<(&'static str, bool)> {
     let mut flags = list.split_whitespace().map(|flag| (flag.trim_end_matches('='), flag.ends_with('=')));
     flags.find(|(flag, _)| *flag == name)
 }
 
-/// Splits `--name=value`. The name is empty if the word is not UTF-8.
+/// Splits `--name=value` at the first `=` into `--name` and the value, if there is one. A name that is not UTF-8 is returned as
+/// an empty string.
 pub(super) fn split_flag(word: &OsStr) -> (&str, Option<&OsStr>) {
     let mut parts = word.as_bytes().splitn(2, |byte| *byte == b'=');
     let name = str::from_utf8(parts.next().unwrap_or_default()).unwrap_or_default();

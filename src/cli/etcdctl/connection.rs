@@ -23,12 +23,13 @@ const OWN: [&str; 8] = [
 /// The global flags of a command line.
 #[derive(Default)]
 pub(super) struct Connection {
-    /// The value of each flag, under the flag's name in `aspen`.
+    /// The value of each given flag, keyed by `aspen`'s name for that flag.
     values: BTreeMap<&'static str, OsString>,
     json: bool,
     /// Whether the addresses were given as `--endpoints`.
     has_endpoints: bool,
-    /// The given global flags that `aspen` has no equivalent for. They are passed on unchanged in a suggested `etcdctl` command.
+    /// The given global flags that only `etcdctl` supports, such as `--hex`. If there are any, the hint suggests an `etcdctl`
+    /// command that includes them.
     foreign: Words,
     /// Messages for the hint: one for each given flag that `aspen` does not have.
     pub(super) notes: Vec<String>,
@@ -144,10 +145,12 @@ impl Connection {
         Some(format!("{}{words}", user.unwrap_or_default()))
     }
 
-    /// Parses the flags, with defaults from the environment.
+    /// Parses the collected flag values as `aspen`'s global flags, with defaults from environment variables. Returns `None` if
+    /// they are invalid.
     fn globals(&self) -> Option<Globals> {
         let mut values = self.values.clone();
-        // With a certificate, etcdctl uses TLS also for an endpoint that has no scheme.
+        // If a certificate flag is given, `etcdctl` uses TLS even for an endpoint without a scheme. Add `https://` to such
+        // endpoints, so that `aspen` does the same.
         let is_etcdctl_tls =
             self.has_endpoints && ["--ca-cert", "--cert"].iter().any(|flag| values.contains_key(flag));
         if let Some(addresses) = values.get_mut("--addr").filter(|_| is_etcdctl_tls) {
@@ -163,7 +166,7 @@ impl Connection {
     }
 }
 
-/// Says that `aspen` lacks a flag or a command.
+/// Builds the message that only `etcdctl`, and not `aspen`, has the flag or command `what`.
 pub(super) fn only_etcdctl(what: &str) -> String {
     format!("Only etcdctl has {what}, and it works with an Aspen cluster.")
 }

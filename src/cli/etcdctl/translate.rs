@@ -6,12 +6,12 @@ use super::call::Call;
 use super::connection::only_etcdctl;
 use crate::hints::Words;
 
-/// The file that a hint suggests if the user named none.
+/// The backup file name in a suggested command, if the user's command named no file.
 const BACKUP_FILE: &str = "backup.aspen";
 
 const BACKUPS: &str = "Snapshots are called backups: `aspen backup` saves or verifies one, and `aspen restore` loads one into a running cluster.";
 
-/// The program, `aspen` or `etcdctl`, that the user should run to get the effect of the typed command.
+/// What the user should run to get the effect of the typed command: an `aspen` command, or `etcdctl`.
 pub(super) enum Equivalent {
     Aspen(Words),
     /// `etcdctl`, with the command as it was typed.
@@ -29,7 +29,7 @@ pub(super) fn translate(call: &Call) -> Translation {
     keys(call).or_else(|| administration(call))
 }
 
-/// A warning about arguments that the two programs read differently.
+/// Returns a warning if `call` takes a member ID, because `aspen` reads that ID as decimal and `etcdctl` as hexadecimal.
 pub(super) fn caution(call: &Call) -> Option<&'static str> {
     matches!(call.name, "member remove" | "member promote" | "move-leader")
         .then_some("Check the member ID: it is decimal in aspen, and hexadecimal in etcdctl.")
@@ -80,9 +80,9 @@ fn keys(call: &Call) -> Translation {
             "`aspen del` deletes one key, or with --prefix all keys that begin with it.",
             Words::of(&["del"]).switch("--prefix", has_prefix).operands(operands),
         ),
-        // The words after the key could be the end of a range or a program to run. They are read as a program if `--prefix` is
-        // set or if there are several, because they then cannot be a range's end. A word that begins with `./` is probably a
-        // program too.
+        // The words after the key could be a range end or a program to run. Treat them as a program if `--prefix` is set or
+        // there are several words, because a range end is then impossible. Do the same if the first word begins with `./`, which
+        // is probably a program's path.
         ("watch", [key, program @ ..])
             if call.program.is_empty()
                 && program.first().is_some_and(|name| {
@@ -140,7 +140,8 @@ fn get(call: &Call) -> Translation {
     list("`aspen get` reads one key, and `aspen range` lists several.", bounds, call)
 }
 
-/// Builds `aspen range` with one flag that limits its keys. The flag is omitted if the key is empty.
+/// Builds the command `aspen range FLAG KEY`, where `flag` is `--prefix` or `--from`. If `key` is missing or empty, the flag is
+/// omitted.
 fn range(flag: &str, key: Option<&OsString>) -> Words {
     Words::of(&["range"]).flag(flag, key.filter(|key| !key.is_empty()))
 }
@@ -156,7 +157,8 @@ fn with_read_flags(words: Words, call: &Call) -> Words {
     words.flag("--rev", nonzero(call, "--rev")).switch("--stale", is_stale)
 }
 
-/// Returns the value of a flag, or `None` if the flag is missing or 0. It is for flags for which `etcdctl` reads 0 as "not set".
+/// Returns the value of `flag`, or `None` if the flag is missing or 0. Use this for flags such as `--rev`, where 0 means "not
+/// set" to `etcdctl`.
 fn nonzero(call: &Call, flag: &str) -> Option<OsString> {
     call.value(flag).filter(|value| *value != "0").map(ToOwned::to_owned)
 }

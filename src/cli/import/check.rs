@@ -1,4 +1,5 @@
-//! Reads all of the source before anything is written, to find what the cluster cannot hold.
+//! The first pass of an import. It reads every key of the source etcd before anything is written, and checks that the
+//! destination cluster can store them all.
 
 use aspen_client::KvClient;
 use aspen_model::{KeyValue, KvError, Request, limits};
@@ -10,13 +11,14 @@ use crate::catalog::Support;
 use crate::error::CliError;
 use crate::output::readable;
 
-/// Bytes of a key that an error shows.
+/// Maximum number of a key's leading bytes that an error message shows.
 const SHOWN_KEY_MAX_BYTES: usize = 80;
 
 /// How many times a member stores the imported data: once in its state, and once in its Raft log or its snapshot.
 const COPIES_COUNT: u64 = 2;
 
-/// Refuses a source with a key that is too large, or with more data than a member has disk space for.
+/// Reads all keys of the source, and checks that the destination cluster can store them. Fails if a key and its value are too
+/// large, or if a member has too little free disk space.
 pub(super) async fn fits(
     client: &KvClient,
     source: &SourceStore<'_>,
@@ -53,7 +55,9 @@ fn ensure_storable(kv: &KeyValue, support: Support) -> Result<(), KvError> {
     if bytes > max_bytes { Err(KvError::RequestTooLarge { bytes, max_bytes }) } else { Ok(()) }
 }
 
-/// Checks the free disk space of each member that responds. A member that is down takes no part in the import.
+/// Fails if a member has less than `needed_bytes` of free disk space beyond its reserve. Members that do not respond are
+/// skipped, because they take no part in the import. The check is also skipped if the user lacks permission to read the cluster
+/// overview.
 async fn ensure_disk_space(client: &KvClient, needed_bytes: u64) -> Result<(), CliError> {
     let overview = match client.overview().await {
         Err(error) if crate::catalog::lacks_permission(&error) => return Ok(()),

@@ -1,4 +1,5 @@
-//! Mirrors the changes of the source, and its leases, until the import is interrupted.
+//! After the initial copy, mirrors the source etcd's key changes and leases to the destination cluster, until the user
+//! interrupts the import.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,18 +15,18 @@ use super::watch::{Batch, SourceWatch};
 use super::{Interrupts, RENUMBERED, plain};
 use crate::error::CliError;
 
-/// Timeout for copying the remaining changes after an interrupt. The applications have stopped by then, so few
-/// changes remain.
+/// Timeout for copying the remaining changes after the user interrupts the import. The user is told to stop the source's
+/// applications first, so few changes should remain.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Time within which further signals count as the same interrupt.
+/// Signals that arrive within this time after the first interrupt are ignored as duplicates. A later signal aborts the import.
 const SAME_INTERRUPT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Pause between two comparisons of the source's leases with the copied ones. Watches do not report leases. Each
-/// comparison also shows that the source still responds.
+/// Interval at which the source's leases are listed and compared with the copied ones. Polling is needed because watches do not
+/// report leases. Each poll also checks that the source still responds.
 const LEASE_SYNC_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Most attempts to write keys whose leases keep expiring in the destination cluster.
+/// Maximum number of attempts to write leased keys. A write is repeated if a key's lease has expired in the destination cluster.
 const ATTEMPTS_MAX_COUNT: usize = 10;
 
 const LEASES_TOO_SHORT: &str = "the copied leases expire faster than their keys can be imported";
@@ -48,7 +49,7 @@ pub(super) struct Follower<'c> {
     target: Target,
     /// The source's revision of the last change that was copied.
     copied: u64,
-    /// Whether the revision `copied` has more changes that are not copied yet.
+    /// Whether only some of the changes of revision `copied` have been copied so far.
     is_partial: bool,
 }
 
@@ -76,16 +77,16 @@ impl<'c> Follower<'c> {
         self.copied - u64::from(self.is_partial)
     }
 
-    /// Copies changes as they arrive. After an interrupt, it catches up with the source's current revision, and
-    /// returns.
+    /// Copies the source's changes as they arrive. After the first interrupt, copies the remaining changes up to the source's
+    /// current revision, and returns. A second interrupt aborts with an error.
     pub(super) async fn follow(&mut self, mut interrupts: Interrupts) -> Result<(), CliError> {
         let source = self.source;
         let stop = Notify::new();
         source.outlast_outages();
         let interrupted_twice = async {
             interrupts.next().await;
-            // Shorten the wait for an unavailable source, because the mirror may be stuck in that wait and would not see the
-            // stop request.
+            // The mirror may be retrying an unavailable source, and does not see `stop` while it does. Make those retries give
+            // up sooner.
             source.fail_fast();
             stop.notify_one();
             // Only a later, second interrupt aborts the import. Ignore those that follow the first at once, because a launcher
@@ -158,7 +159,7 @@ impl<'c> Follower<'c> {
     /// Compares the source's leases with the copied ones. Grants in the destination cluster those that only the source has, and
     /// returns the copied leases that have ended in the source.
     async fn compare_leases(&self) -> Result<Ended, CliError> {
-        // If the source refuses to list its leases, the user was already warned during the initial copy.
+        // The source may refuse to list its leases. Ignore that here, because the user was already warned during the initial copy.
         let listed = self.source.optional(self.source.lease_ids().await)?.ok().map(BTreeSet::from_iter);
         let by_revision = self.source.revision().await?;
         let Some(listed) = listed else { return Ok(Ended { leases: Vec::new(), by_revision }) };
@@ -221,8 +222,8 @@ impl<'c> Follower<'c> {
         }
     }
 
-    /// Copies again the keys of leases that have expired in the destination cluster although the import did not revoke them. The
-    /// expiry has deleted those keys there.
+    /// Restores the keys of "lost" leases by copying them from the source again. A lease is lost if it ended in the destination
+    /// cluster without the import revoking it, which deleted its keys there.
     pub(super) async fn recopy_lost_keys(&mut self) -> Result<(), CliError> {
         for _ in 0..ATTEMPTS_MAX_COUNT {
             let lost = self.leases.take_lost();

@@ -20,11 +20,12 @@ use prost::Message;
 use tonic::codec::{DecodeBuf, Decoder};
 use tonic::{Code, Status, Streaming};
 
-/// Largest response. It fits the largest key and value that a cluster accepts, or the IDs of as many leases as a
-/// cluster can have.
+/// Maximum size of a response from the source. It is enough for the largest key and value that an Aspen cluster accepts, and for
+/// a lease list with a cluster's maximum number of leases.
 const RESPONSE_MAX_BYTES: usize = 24 * 1024 * 1024;
 
-/// Time without data after which a ping is sent. etcd disconnects a client that pings more often than every 5 s.
+/// Idle time after which the connection sends an HTTP/2 ping. It must not be below 5 s, because etcd disconnects a client that
+/// pings more often than that.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Timeout of an HTTP/2 ping. If the source's machine loses power, only this timeout ends a watch that is waiting for events.
@@ -35,7 +36,7 @@ const GRPC: &str = "application/grpc";
 /// Why a call failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Failure {
-    /// The same call may succeed on a new connection.
+    /// The source is unreachable or cannot serve the call now. The same call may succeed on a new connection.
     #[error("{0}")]
     Unavailable(String),
     /// The failure may be temporary or permanent. A source that is shutting down returns such errors, but so does a source or
@@ -44,7 +45,7 @@ pub(super) enum Failure {
     Ambiguous(String),
     #[error("TLS failed: {0}")]
     Tls(String),
-    /// The same call may succeed after a new login.
+    /// The source no longer accepts the authentication token. The same call may succeed after a new login.
     #[error("{0}")]
     StaleToken(String),
     #[error("a response is larger than {} MiB", RESPONSE_MAX_BYTES >> 20)]
@@ -62,7 +63,7 @@ impl Failure {
     fn of_connection(error: &(dyn Error + 'static)) -> Self {
         let causes = std::iter::successors(Some(error), |error| (*error).source());
         let cause = causes.last().expect("the error itself is the first").to_string();
-        // The HTTP/2 library keeps only the text of a TLS error, and not its type.
+        // Recognize TLS errors by their text, because the HTTP/2 library does not preserve their type.
         if cause.contains("UnknownIssuer") {
             Self::Tls(format!("its certificate is not signed by a trusted CA ({cause})"))
         } else if cause.contains("fatal alert") {
@@ -131,7 +132,7 @@ impl Connection {
         builder.timer(TokioTimer::new()).keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);
         let (sender, driver) =
             builder.handshake(stream).await.map_err(|error| Failure::of_connection(&error))?;
-        // The task ends when the sender and all streams are dropped.
+        // This task drives the HTTP/2 connection. It ends when `sender` and all streams are dropped.
         tokio::spawn(driver);
         let scheme = if address.has_tls() { "https" } else { "http" };
         Ok(Self { sender, origin: format!("{scheme}://{}", address.authority()), token: None })
@@ -155,7 +156,7 @@ impl Connection {
         response.ok_or_else(|| Failure::Unavailable("its response is empty".to_owned()))
     }
 
-    /// Opens a stream with its first request.
+    /// Starts a streaming call of `method`, sends `request` as its only request, and returns the stream of responses.
     pub(super) async fn stream<M: Message + Default + 'static>(
         &self,
         method: &str,
@@ -173,8 +174,8 @@ impl Connection {
         let mut request = Request::post(format!("{}/etcdserverpb.{method}", self.origin))
             .header(CONTENT_TYPE, GRPC)
             .header(TE, "trailers")
-            // With this header, a member that has lost its leader ends the watch, instead of leaving it without
-            // events.
+            // This header tells an etcd member to end a watch if the member loses its leader. Otherwise the watch would stay
+            // open but deliver no events.
             .header("hasleader", "true");
         if let Some(token) = &self.token {
             request = request.header("token", token);
@@ -203,8 +204,9 @@ impl Connection {
         Ok(Streaming::new_response(Protobuf(PhantomData), body, head.status, None, Some(RESPONSE_MAX_BYTES)))
     }
 
-    /// Describes a connection that ended without a response. The cause may be the client certificate: TLS 1.3 refuses
-    /// a client after the handshake, and the connection reset can arrive before the alert that gives the reason.
+    /// Builds the error for a connection that ended without a response, and lists the likely causes. With TLS, these include a
+    /// refused client certificate. TLS 1.3 refuses a client only after the handshake, and the connection reset can arrive before
+    /// the TLS alert that gives the reason.
     fn unanswered(&self, cause: &str) -> Failure {
         let needed =
             if self.origin.starts_with("https:") { "another client certificate" } else { "https://" };
@@ -221,7 +223,8 @@ impl<M> Responses<M> {
     }
 }
 
-/// A body that begins with one message, and ends when the sender is dropped.
+/// Creates a gRPC request body that contains `message`, and returns its sender and the body. The body stays open until the
+/// sender is dropped.
 fn body_with(message: &impl Message) -> (mpsc::Sender<Sent>, mpsc::Receiver<Sent>) {
     let length = u32::try_from(message.encoded_len()).expect("a request has at most two keys");
     let framed = [&[0][..], &length.to_be_bytes(), &message.encode_to_vec()].concat();

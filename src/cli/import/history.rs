@@ -12,7 +12,7 @@ use super::grpc::{Connection, Failure};
 
 pub(super) const RANGE: &str = "KV/Range";
 
-/// What the import has seen of the source.
+/// What the import has seen of the source etcd so far. After a reconnect, `verify` uses it to check that the source was not replaced.
 #[derive(Default)]
 pub(super) struct History {
     cluster_id: OnceCell<u64>,
@@ -23,7 +23,8 @@ pub(super) struct History {
     newest: RefCell<Option<(KeyValue, i64)>>,
 }
 
-/// Builds a linearizable read that returns no keys. Revision 0 means the current revision.
+/// Builds a linearizable read at `revision` that returns no keys, only a count and the response header. Revision 0 means the
+/// current revision.
 pub(super) fn probe(revision: i64) -> RangeRequest {
     RangeRequest { revision, count_only: true, ..KeyRange::key(Bytes::from_static(b"\0")).into() }
 }
@@ -34,7 +35,8 @@ impl History {
         self.cluster_id.get().copied()
     }
 
-    /// Records the state of a key at a revision. A deleted key has version 0.
+    /// Records that `kv` was seen in the source at `revision`. Updates the highest revision seen, and keeps `kv` if it is the
+    /// newest put so far. A deleted key, which has version 0, is not kept.
     pub(super) fn record(&self, kv: &KeyValue, revision: i64) {
         self.revision.set(self.revision.get().max(revision));
         let mut newest = self.newest.borrow_mut();
@@ -43,8 +45,8 @@ impl History {
         }
     }
 
-    /// Checks that the source behind a new connection is still the one that was copied: it has the same cluster ID, its revision
-    /// has not gone back, and its history has the newest put that was recorded.
+    /// Checks that a new connection leads to the same etcd that was copied so far. The cluster ID must be the same, and the
+    /// revision must not have decreased. The newest recorded put must still be in that etcd's history, unless it was compacted.
     pub(super) async fn verify(&self, connection: &Connection) -> Result<(), Failure> {
         let seen = self.revision.get();
         let newest = self.newest.borrow().clone();

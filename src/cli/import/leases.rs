@@ -16,7 +16,8 @@ use tokio::time::Instant;
 
 use crate::error::CliError;
 
-/// Most concurrent renewals. Thousands may be due within a second.
+/// Maximum number of concurrent lease renewals or revocations. They run concurrently because thousands of renewals may be due
+/// within a second.
 const RENEWALS_MAX_COUNT: usize = 64;
 
 /// How many times a lease is renewed within one time to live.
@@ -64,8 +65,8 @@ impl Leases {
         self.state.borrow_mut().leases.insert(lease, Lease { ttl, renew_at });
     }
 
-    /// Grants a lease with the ID that it has in the source. Its time to live starts again, as after a change of the
-    /// leader.
+    /// Grants `lease` in the destination cluster under its ID from the source, and schedules its renewals. The lease starts with
+    /// its full time to live, as it would after a leader change.
     pub(super) async fn grant(&self, client: &KvClient, lease: u64, ttl_s: u64) -> Result<(), ClientError> {
         let existed = match client.grant_lease(ttl_s.max(TTL_MIN_S), Some(lease)).await {
             Ok(_) => false,
@@ -73,7 +74,7 @@ impl Leases {
             Err(error) => return Err(error),
         };
         self.adopt(lease, ttl_s);
-        // A lease that already existed may be about to expire.
+        // Renew a lease that already existed, because it may be about to expire.
         if existed { self.renew(client, lease).await } else { Ok(()) }
     }
 
@@ -129,7 +130,8 @@ impl Leases {
         .collect()
     }
 
-    /// Renews all leases now. Afterwards, each lease is either recorded as lost or has its full time to live.
+    /// Renews all leases now. Afterwards, each lease either has its full time to live, or was found to have ended and is
+    /// recorded as lost.
     pub(super) async fn renew_all(&self, client: &KvClient) -> Result<(), ClientError> {
         self.renew_each(client, self.ids()).await
     }
@@ -157,12 +159,13 @@ impl Leases {
         }
     }
 
-    /// Waits until a lease is lost.
+    /// Waits until a renewal finds a lease lost: it has ended in the destination cluster, although the import did not revoke it.
     pub(super) async fn some_lost(&self) {
         self.some_lost.notified().await;
     }
 
-    /// Returns the leases that were lost since the last call.
+    /// Returns and clears the set of lost leases. These have ended in the destination cluster, although the import did not
+    /// revoke them.
     pub(super) fn take_lost(&self) -> BTreeSet<u64> {
         std::mem::take(&mut self.state.borrow_mut().lost)
     }

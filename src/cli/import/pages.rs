@@ -3,9 +3,9 @@
 //! etcd limits a page by its number of keys, and not by bytes. So the key limit of each request is derived from the size of the
 //! previous page. A page that turns out too large is dropped, and requested again with a lower limit.
 //!
-//! For each page, etcd also counts all keys in the requested range. If every range went on to the last key, reading all pages
-//! would take quadratic time. Each range therefore covers only the keys that share a prefix with its first key. That prefix gets
-//! longer while it matches many keys, and shorter once all of them are read.
+//! For each page, etcd also counts all keys in the requested range. If every range extended to the last key, reading all pages
+//! would take quadratic time. Each range therefore covers only the keys that share a prefix with the range's first key. The
+//! prefix grows by one byte if it matches too many keys, and shrinks by one byte once all matching keys are read.
 
 use aspen_model::{KeyRange, KeyValue, RangeResponse, next_key};
 use bytes::Bytes;
@@ -13,14 +13,14 @@ use bytes::Bytes;
 use super::source::SourceStore;
 use crate::error::CliError;
 
-/// Key limit of the first page, and of the retry after a page was too large. This many values fit into one response, even if
-/// each has the largest size that etcd allows by default.
+/// Maximum number of keys in the first page, and in the retry after a page was too large. This many values fit into one
+/// response, even if each has etcd's default maximum size.
 const PAGE_FIRST_KEYS: u64 = 8;
 
 /// Most keys in a page. etcd builds the entire page in memory, even if the import then drops it as too large.
 const PAGE_MAX_KEYS: u64 = 1_000;
 
-/// Bytes of keys and values that a page should have.
+/// Target size of a page, in bytes of keys and values. The key limit of each request is chosen to approach it.
 const PAGE_BYTES: u64 = 2 * 1024 * 1024;
 
 /// If the requested range has more keys than fit into this many pages, the next request gets a narrower range. A range may span
@@ -106,7 +106,8 @@ impl<'o> Pages<'o> {
         Ok(())
     }
 
-    /// Shows the progress, and chooses the size of the next page.
+    /// Adds `page` to the totals and shows the progress. Also sets the key limit of the next page, from this page's average
+    /// entry size.
     fn count(&mut self, page: &RangeResponse) {
         let keys = page.kvs.len() as u64;
         let bytes: u64 = page.kvs.iter().map(|kv| (kv.key.len() + kv.value.len()) as u64).sum();

@@ -1,5 +1,6 @@
-//! Copies changes by ordinary transactions. This is the fallback for a cluster that cannot keep the source's revision numbers:
-//! one that uses the Hiqlite backend, or has a member with an older build. The writer remembers every key that it has written.
+//! Copies the source etcd's changes to the destination cluster with ordinary transactions. This is the fallback if the
+//! destination cannot keep the source's revision numbers, because it uses the Hiqlite backend or has a member with an older
+//! build. The writer remembers every key that it has written, to detect writes by other clients.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -13,11 +14,12 @@ use bytes::Bytes;
 use super::watch::kv;
 use crate::error::CliError;
 
-/// The limits of one write: its operations, and the bytes of its keys and values.
+/// The limits of one transaction: the number of its operations, and the total bytes of its keys and values.
 const WRITE_MAX_OPS: usize = 100;
 const WRITE_MAX_BYTES: usize = 512 * 1024;
 
-/// Remembers how the import last wrote each key.
+/// Writes imported changes with ordinary transactions. It remembers its last write to each key, so that it can detect a change
+/// by another client instead of overwriting it.
 #[derive(Default)]
 pub(super) struct Writer(HashMap<Bytes, Written>);
 
@@ -25,12 +27,13 @@ pub(super) struct Writer(HashMap<Bytes, Written>);
 struct Written {
     /// The revision of the write in the destination cluster.
     revision: i64,
-    /// The key was set without a lease, so it cannot disappear by itself.
+    /// Whether the last write was a put without a lease. Such a key cannot expire, so it must still exist.
     is_permanent: bool,
 }
 
 impl Writer {
-    /// Writes changes. After an error they can all be written again.
+    /// Applies `events` to the destination cluster, in as many transactions as needed. Fails if another client has changed one
+    /// of the keys. After an error, it is safe to call this again with the same events.
     pub(super) async fn write(&mut self, client: &KvClient, mut events: &[Event]) -> Result<(), CliError> {
         while !events.is_empty() {
             let first = events.split_off(..count_for_one_write(events)).expect("it counts these events");
@@ -50,7 +53,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Builds a comparison that succeeds if a key is as this import left it. A key with a lease may also be gone.
+    /// Builds a transaction comparison that succeeds if no other client has written `key` since this import last did. If the
+    /// import wrote the key with a lease, the comparison also succeeds when the key no longer exists.
     fn unchanged_by_others(&self, key: &Bytes) -> Compare {
         let Written { revision, is_permanent } = self.0.get(key).copied().unwrap_or_default();
         let (result, operand) =
@@ -59,8 +63,8 @@ impl Writer {
     }
 }
 
-/// Returns how many of the first events fit into one write, which may change each key only once. The result is at
-/// least 1.
+/// Returns how many events from the start of `events` fit into one transaction, and at least 1. A transaction is limited in
+/// operations and bytes, and may change each key only once.
 fn count_for_one_write(events: &[Event]) -> usize {
     let mut keys = BTreeSet::new();
     let mut bytes = 0;

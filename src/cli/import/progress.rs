@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 use bytesize::ByteSize;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
-/// Pause between two lines about a pass over the keys, which takes minutes.
+/// Minimum interval between progress lines while the import reads all of the source's keys, which can take minutes. Such lines
+/// are printed only if there is no terminal for a progress bar.
 const PASS_LINE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Pause between two progress lines while the source's changes are mirrored, which may go on for days.
@@ -23,7 +24,7 @@ impl<'t> Progress<'t> {
         Self { print, bar: RefCell::default(), printed_at: Cell::new(Instant::now()) }
     }
 
-    /// Prints a line above the bar.
+    /// Prints `text` as a line of its own, above the progress bar if one is shown.
     pub(super) fn note(&self, text: &str) {
         self.printed_at.set(Instant::now());
         match &*self.bar.borrow() {
@@ -32,7 +33,8 @@ impl<'t> Progress<'t> {
         }
     }
 
-    /// Shows how far a pass over all keys has come.
+    /// Shows the progress of a pass that reads all of the source's keys: `keys` of `total_keys`, and `bytes` so far. `what`
+    /// names the pass, such as "check" or "import".
     pub(super) fn pass(&self, what: &str, keys: u64, total_keys: u64, bytes: u64) {
         let text = format!("{what}: {keys} of {total_keys} keys, {}", ByteSize(bytes));
         let bar = self.show("{bar:24} {msg}, {eta} left", text, PASS_LINE_INTERVAL);

@@ -2,7 +2,9 @@
 //! so every call is safe to retry.
 //!
 //! # Invariants
-//! - A connection is used only after its login, and after a check that the source still has the same [`History`].
+//!
+//! - A new connection is used only after it has logged in, and after [`History`] has checked that the source was not wiped,
+//!   restored or replaced.
 //! - If the source has never answered, calls fail instead of waiting for it, because its address or a flag is probably wrong.
 
 use std::cell::Cell;
@@ -30,22 +32,22 @@ use super::progress::Progress;
 use crate::args::{Globals, ImportArgs};
 use crate::error::CliError;
 
-/// Time for one attempt, including its connection and login, unless `--timeout` is shorter.
+/// Timeout for one attempt at a call to the source, including connecting and logging in. A shorter `--timeout` overrides it.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Longest time to wait for an unavailable source during the initial copy. It is half the time after which the destination
-/// cluster discards an idle restore.
+/// Longest time to wait for an unavailable source during the initial copy. The destination cluster discards a restore that has
+/// been idle for twice this time.
 const COPY_OUTAGE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Longest time to wait for an unavailable source at the end of the import, while the applications are stopped for the switch.
-/// It is long enough for a leader election in the source.
+/// Longest time to wait for an unavailable source at the end of the import. It is short, because the applications are stopped by
+/// then, waiting to switch to the new cluster. It is still long enough for a leader election in the source.
 const FINAL_OUTAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Pause before the source is tried again. It is short compared with the restart of an etcd.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
-/// Most retries of a call that fails on a connection which has already logged in and passed the history check. For example, a
-/// change to the source's users can invalidate the login token.
+/// Maximum number of retries of a call whose login token was rejected, or whose error may be permanent (`Failure::Ambiguous`)
+/// although the login and history check succeeded. A token can be rejected, for example, after a change to the source's users.
 const REPETITIONS_MAX_COUNT: usize = 5;
 
 /// Most concurrent lookups of leases.
@@ -62,13 +64,14 @@ pub(super) struct SourceStore<'t> {
     connector: AnyConnector,
     address: Address,
     pub(super) url: String,
-    /// A user's name and password.
+    /// The user name and password for logging in to the source, if given.
     login: Option<(String, Secret)>,
-    /// The lock lets concurrent calls share one new connection.
+    /// The current connection to the source, if any. The mutex is held while connecting, so that concurrent calls share one new
+    /// connection.
     connection: Mutex<Option<Rc<Connection>>>,
     pub(super) history: History,
     pub(super) progress: Progress<'t>,
-    /// The flag `--timeout`.
+    /// The value of `--timeout`, if given.
     timeout: Option<Duration>,
     /// How long calls wait for an unavailable source. A new value also applies to calls that are already waiting.
     outage_timeout: Cell<Duration>,
@@ -76,7 +79,7 @@ pub(super) struct SourceStore<'t> {
 }
 
 impl<'t> SourceStore<'t> {
-    /// Reads the files that the flags name, and opens no connection.
+    /// Creates the client from the command-line flags, and reads the password and TLS files that they name. It does not connect yet.
     pub(super) fn new(
         args: &ImportArgs,
         globals: &Globals,
@@ -123,13 +126,13 @@ impl<'t> SourceStore<'t> {
         CliError::OldStore { url: self.url.clone(), reason, action }
     }
 
-    /// Makes calls wait for the source without a limit, unless `--timeout` is set, because a mirror that ends cannot
-    /// be resumed.
+    /// From now on, calls wait indefinitely for an unavailable source, or for `--timeout` if that is set. This is for the
+    /// mirroring phase, which cannot be resumed once it has failed.
     pub(super) fn outlast_outages(&self) {
         self.outage_timeout.set(self.timeout.unwrap_or(Duration::MAX));
     }
 
-    /// From now on, calls wait only briefly for the source.
+    /// From now on, calls wait at most `FINAL_OUTAGE_TIMEOUT` for an unavailable source.
     pub(super) fn fail_fast(&self) {
         self.outage_timeout.set(self.outage_timeout.get().min(FINAL_OUTAGE_TIMEOUT));
     }
@@ -152,7 +155,7 @@ impl<'t> SourceStore<'t> {
         status.await.unwrap_or_else(|failure| failure.to_string().contains("permission denied"))
     }
 
-    /// Reads the first keys of a range at a revision. Returns `None` if they are too large for one response.
+    /// Reads up to `limit` keys from the start of `range`, as of `revision`. Returns `None` if they are too large for one response.
     pub(super) async fn page(
         &self,
         range: KeyRange,
@@ -189,7 +192,7 @@ impl<'t> SourceStore<'t> {
         Ok(listed.leases.iter().map(|lease| lease.id.cast_unsigned()).collect())
     }
 
-    /// The time to live with which a lease was granted, in seconds; none if it has ended.
+    /// Returns the time to live, in seconds, with which `lease` was granted in the source. Returns `None` if the lease has ended.
     pub(super) async fn lease_ttl_s(&self, lease: u64) -> Result<Option<u64>, CliError> {
         let lease = self.lease(LeaseTimeToLiveRequest { id: lease.cast_signed(), keys: false }).await?;
         Ok((lease.granted_ttl > 0).then_some(lease.granted_ttl.cast_unsigned()))
@@ -269,7 +272,9 @@ impl<'t> SourceStore<'t> {
         }
     }
 
-    /// Reports an outage once and pauses, or returns the failure if the outage has lasted too long.
+    /// Handles a call that failed because the source is unavailable, by sleeping before the retry. Prints a note at the first
+    /// failure of an outage. Returns `failure` instead if the outage has exceeded `outage_timeout`, or if the source has never
+    /// answered.
     async fn pause(&self, failure: Failure, began: Instant) -> Result<(), Failure> {
         let since = self.unavailable_since.get().unwrap_or(began);
         let is_new = self.unavailable_since.replace(Some(since)).is_none();
@@ -295,7 +300,8 @@ impl<'t> SourceStore<'t> {
         Ok(current.insert(Rc::new(connection)).clone())
     }
 
-    /// Gets a token, if a user was given and the source has authentication enabled.
+    /// Logs in to the source, and returns the authentication token. Returns `None` if no user was given, or if the source has
+    /// authentication disabled.
     async fn log_in(&self, connection: &Connection) -> Result<Option<String>, Failure> {
         let Some((name, password)) = &self.login else { return Ok(None) };
         let login = AuthenticateRequest { name: name.clone(), password: password.expose().to_owned() };

@@ -28,13 +28,14 @@ impl Users {
         })
     }
 
-    /// Returns the users and roles to copy. Authentication stays disabled, because no user could log in without a
-    /// password.
+    /// Returns the source's users and roles as a catalog for the restore, or an empty catalog if they could not be read. The
+    /// catalog leaves authentication disabled, because the copied users have no passwords and could not log in.
     pub(super) fn catalog(&self) -> BackupCatalog {
         self.found.as_ref().cloned().unwrap_or_default()
     }
 
-    /// Says what was copied, and what is left to the operator.
+    /// Prints which of the source's users and roles were copied, and what the operator must still do: set passwords and enable
+    /// authentication.
     pub(super) fn explain(&self, terminal: &mut Terminal<'_>, report: &RestoreReportForm) {
         if let Err(error) = &self.found {
             terminal.note(&format!("warning: users and roles were not copied: {error}"));

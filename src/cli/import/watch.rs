@@ -14,16 +14,18 @@ use super::history::{RANGE, probe};
 use super::source::{RETRY_PAUSE, SourceStore};
 use crate::error::CliError;
 
-/// Size at which a batch is full. It ends with the last revision that fits.
+/// Target size of a batch of changes. A batch ends after the last complete revision that fits. It is larger only if its first
+/// revision alone exceeds this size.
 const BATCH_BYTES: usize = 512 * 1024;
 
-/// Size above which a revision is split over several batches. The cluster then cannot keep the source's revision
-/// numbers. Each transaction that etcd accepts by default fits, and so does a delete of about 50,000 keys.
+/// A revision whose changes exceed this size is split over several batches. After such a split, the destination cluster can no
+/// longer keep the source's revision numbers. Any transaction within etcd's default limits is smaller, and so is a delete of
+/// about 50,000 keys.
 const REVISION_MAX_BYTES: usize = 6 * 1024 * 1024;
 
 const _: () = assert!(REVISION_MAX_BYTES < limits::REQUEST_CEILING_BYTES);
 
-/// Consecutive changes.
+/// A run of consecutive changes from the source's watch, small enough for one request to the destination cluster.
 pub(super) struct Batch {
     pub(super) events: Vec<Event>,
     /// The revision of the last event.
@@ -38,7 +40,8 @@ pub(super) struct SourceWatch {
     received: Received,
 }
 
-/// The events that are not in a batch yet, and the position at which a new stream resumes.
+/// Buffers the watch events that have arrived but are not in a batch yet. Also tracks where a new watch must resume if the
+/// stream breaks.
 #[derive(Default)]
 struct Received {
     events: VecDeque<Event>,
@@ -93,8 +96,9 @@ async fn open(source: &SourceStore<'_>, start_revision: i64) -> Result<Responses
     let create = WatchCreateRequest { key, range_end, start_revision, fragment: true, ..Default::default() };
     let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let opened = source.retry(async |connection: &Connection| {
-        // Read the revision before the start, which fails if the source was compacted at `start_revision`. Older versions of
-        // etcd would accept a watch from that revision, but leave out its deletions.
+        // Check that the source was not compacted at `start_revision`, by reading the revision before it, which would then fail.
+        // The watch alone would not detect this: older versions of etcd accept a watch from the compacted revision, but omit
+        // that revision's deletions.
         connection.call::<RangeResponse>(RANGE, &probe(start_revision - 1)).await?;
         let mut responses = connection.stream::<WatchResponse>("Watch/Watch", &request).await?;
         match validate(responses.next().await?)? {
@@ -127,8 +131,8 @@ impl Received {
     }
 
     fn add(&mut self, response: WatchResponse) {
-        // A response without events is a progress notification. It does not end the revision, because it may arrive between two
-        // fragments of that revision.
+        // Work out whether this response completes a revision. A response without events is only a progress notification and
+        // does not, because it may arrive between two fragments of one revision.
         let ends_revision = !response.fragment && !response.events.is_empty();
         let repeated = self.repeated_count.min(response.events.len());
         self.repeated_count -= repeated;

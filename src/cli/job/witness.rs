@@ -19,8 +19,8 @@ use super::{STOP_TIMEOUT, spawn};
 /// a unit's main process first.
 const SENDING_TIME: Duration = Duration::from_millis(100);
 
-/// The shell's script, which exits with 0 at the end of its input. It ignores SIGQUIT, which would make it dump core,
-/// and the signals that are not meant to end a job.
+/// The script of the witness shell. It blocks on its standard input, and exits with 0 when that is closed. It ignores SIGQUIT,
+/// which would make it dump core, and signals that are not meant to end a job.
 const SCRIPT: &str = "trap '' QUIT USR1 USR2 TSTP TTIN; read -r line; exit 0";
 
 pub(super) struct Witness {
@@ -35,20 +35,22 @@ impl Witness {
         Self { shell: shell.ok(), ended_at: None }
     }
 
-    /// Whether the signal that this process has just caught has reached the shell too. A new shell then awaits the next signal.
+    /// Whether the signal that this process has just caught also reached the witness shell, and therefore the job. The check
+    /// ends that shell, so a new one is started for the next signal.
     pub(super) async fn has_got_signal(&mut self) -> bool {
-        // A signal that arrived while the previous one was checked gets the same answer. For example, `timeout`
-        // signals its child and then its group.
+        // If the previous signal was found to have reached the shell just now, assume the same for this one, which arrived
+        // during that check. For example, `timeout` sends two signals in a row: to its child, and then to its process group.
         if self.ended_at.is_some_and(|at| at.elapsed() < SENDING_TIME) {
             return true;
         }
         sleep(SENDING_TIME).await;
         let Some(mut shell) = std::mem::replace(self, Self::start()).shell else { return false };
-        // `wait` closes the shell's input, which makes it exit normally. If a signal is pending, the shell dies by that signal
-        // instead, however late it is scheduled.
+        // `wait` closes the shell's standard input, which makes the shell exit normally. But if a signal is pending for the
+        // shell, the shell dies by that signal instead, no matter how late it gets to run.
         let ended = timeout(STOP_TIMEOUT, shell.wait()).await;
         let Ok(Ok(status)) = ended else { return false };
-        // A shell that cannot run, or that was killed for lack of memory, says nothing about the job.
+        // Only death by a signal other than SIGKILL shows that the job was signalled. Otherwise the shell may simply have failed
+        // to run, or been killed for lack of memory.
         let has_got_it = status.signal().is_some_and(|number| number != Signal::KILL.as_raw());
         self.ended_at = has_got_it.then(Instant::now);
         has_got_it

@@ -22,7 +22,7 @@ const POSSIBLY_OWN_BACKUP: &str = "warning: users, roles, clients and authentica
 const SKIPPED: &str =
     "users, roles, clients and authentication are unchanged; those of the backup were skipped";
 
-/// The part of a backup's catalog that is restored.
+/// Says which parts of a backup's catalog (users, roles, clients and leases) are sent to the cluster, and why the rest is left out.
 #[derive(Default)]
 pub(super) struct Plan {
     sent: BackupCatalog,
@@ -77,7 +77,7 @@ impl Plan {
         (self.sent != BackupCatalog::default()).then_some(&self.sent)
     }
 
-    /// Says what a restore would do besides replacing the keys.
+    /// For a dry run, prints what the restore would do to users, roles, clients and authentication, and what it would leave out.
     pub(super) fn predict(&self, terminal: &mut Terminal<'_>) {
         self.notes.iter().for_each(|note| terminal.note(note));
         let BackupCatalog { users, roles, clients, auth_enabled, .. } = &self.sent;
@@ -94,7 +94,8 @@ impl Plan {
         }
     }
 
-    /// Says what the committed restore has done besides replacing the keys.
+    /// After the commit, prints what the restore did to users, roles, clients, authentication and revision numbers, and what it
+    /// left out.
     pub(super) fn explain(&self, terminal: &mut Terminal<'_>, report: Option<&RestoreReportForm>) {
         self.notes.iter().for_each(|note| terminal.note(note));
         let Some(report) = report else { return };
@@ -122,14 +123,14 @@ pub(super) async fn is_open(client: &KvClient) -> bool {
     catalog.is_some_and(|catalog| !catalog.auth_enabled)
 }
 
-/// Whether the backup is of this cluster, under its present ID or a former one.
+/// Whether the backup was taken from this cluster, under the cluster's current ID or a former one.
 async fn is_own(client: &KvClient, origin: BackupOrigin) -> Result<bool, CliError> {
     let Some(source) = origin.cluster_id else { return Ok(false) };
     Ok(client.status().await?.cluster_id.is_some_and(|own| own.is_related_to(source)))
 }
 
-/// Whether the backup may be of this cluster although its cluster ID is unrelated. That is possible if the audit log shows that,
-/// after the backup was made, a recovery gave the cluster an unrelated ID.
+/// Whether the backup might have been taken from this cluster, even though the two cluster IDs are unrelated. That is possible
+/// if a recovery gave this cluster an unrelated ID after the backup was made. The audit log is searched for such a recovery.
 async fn may_be_own(client: &KvClient, origin: BackupOrigin) -> Result<bool, CliError> {
     if origin.cluster_id.is_none() {
         return Ok(false);
@@ -137,7 +138,7 @@ async fn may_be_own(client: &KvClient, origin: BackupOrigin) -> Result<bool, Cli
     match client.audit(usize::MAX).await {
         Ok(audit) => Ok(audit.records.iter().any(|record| loses_id_after(record, origin.created_ms))),
         Err(error) if error.is_unavailable() => Err(error.into()),
-        // Early releases have no audit log.
+        // Treat any other error as "no such recovery", because early releases have no audit log.
         Err(_) => Ok(false),
     }
 }

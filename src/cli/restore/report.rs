@@ -19,7 +19,8 @@ use crate::output::{Encoded, Terminal, readable};
 
 /// Returns the two texts for an action: its label beside each key in the list, and its description in the summary.
 fn texts(action: Action, plan: &Plan) -> (&'static str, &'static str) {
-    // An import gets its own wording. An exported file has no revision, so its keys cannot be described as "changed since".
+    // `aspen import --file` gets its own wording. Its input file has no revision, so a key in the cluster cannot be described as
+    // "changed since" the file was exported.
     let is_import = plan.rules.basis == Basis::Export;
     // Whether the texts must not suggest `--replace`. `aspen undo` has no such flag, and the other commands refuse it if a
     // selector matches all keys.
@@ -48,8 +49,8 @@ fn texts(action: Action, plan: &Plan) -> (&'static str, &'static str) {
     }
 }
 
-/// Lists the keys that differ or that an undo has left out, and prints a summary. Values can be secrets, so they are
-/// shown only with `--diff`.
+/// Prints the keys that differ or that an undo has left out, each with its action, and then a summary. Values may be secrets, so
+/// they are shown only with `--diff`.
 pub(super) fn print(terminal: &mut Terminal<'_>, plan: &mut Plan) -> Result<(), CliError> {
     if terminal.is_json() {
         let has_list = plan.rules.is_dry_run || plan.rules.is_undo();
@@ -63,7 +64,7 @@ pub(super) fn print(terminal: &mut Terminal<'_>, plan: &mut Plan) -> Result<(), 
             diff::print(terminal, current_value.as_deref(), value.as_deref())?;
         }
     }
-    // If an undo was refused and wrote nothing, its error is printed instead of a summary.
+    // Print no summary if an undo was refused before it wrote anything. The caller reports an error instead.
     if plan.refused_key.is_some() && plan.tally.writes == 0 {
         return Ok(());
     }
@@ -118,8 +119,8 @@ fn outcome(plan: &Plan) -> String {
     }
 }
 
-/// Describes the counts of an import. `import` and `delete` are the verbs in the right tense. Deleted keys do not
-/// count as imported.
+/// Formats how many keys an import adds or changes, and how many it deletes, as in "imported 3 keys and deleted 2". `import` and
+/// `delete` are the two verbs, in the tense that the caller needs.
 fn of_import(tally: &Tally, import: &str, delete: &str) -> String {
     match (tally.sum(&[Action::Create, Action::Overwrite]), tally.counts[&Action::Delete]) {
         (imported, 0) => format!("{import} {}", key_count(imported)),
@@ -128,8 +129,8 @@ fn of_import(tally: &Tally, import: &str, delete: &str) -> String {
     }
 }
 
-/// Prints advice after the result: a warning if a dry run's changes may not be atomic, and the `aspen undo` commands that the
-/// user may want next.
+/// Prints advice after the result. For a dry run, it warns if the changes are too large for one atomic write. It also suggests
+/// `aspen undo` commands, such as the one that reverts this command's writes.
 pub(super) fn advise(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
@@ -162,8 +163,8 @@ pub(super) fn advise(
     }
 }
 
-/// Builds the arguments of a suggested `aspen undo`. They repeat the selectors (`--key`, `--prefix` and `--match`), because a
-/// user who may not read all keys cannot undo without them.
+/// Builds the arguments of a suggested `aspen undo REVISIONS` command. They include `selectors` as `--key`, `--prefix` and
+/// `--match` flags. Without these flags, the undo would work only for a user who may read all keys.
 pub(crate) fn undo_command(revisions: &str, selectors: &[Selector]) -> Words {
     let words = Words::of(&["undo", revisions]);
     let flags = selectors.iter().map(|selector| match selector {

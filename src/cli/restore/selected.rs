@@ -1,5 +1,5 @@
-//! `aspen restore` of selected keys, and `aspen import --file`. This module opens two sets of keys: those of the source, and the
-//! cluster's current ones. [`aspen_backup::undo`] then compares them.
+//! `aspen restore` of selected keys, and `aspen import --file`. This module opens two sets of keys: the keys to restore or
+//! import, and the cluster's current keys. [`aspen_backup::undo`] then compares the two sets to find the changes to write.
 
 use std::path::Path;
 
@@ -44,8 +44,8 @@ pub(super) async fn run(
         ..Rules::of(basis)
     };
     let selection = select(args.keys.selectors(), rules)?;
-    // Read the cluster before opening the source, which can take minutes for a backup chain or a snapshot. Only the writes that
-    // clients make after this read are safe from being overwritten by the restore.
+    // Start reading the cluster's current keys before opening the backup, which can take minutes for a backup chain or a
+    // snapshot. The restore never overwrites what clients write after this read, so an early read protects more of their writes.
     let current = Rows::of_cluster(client, selection.clone(), At::EachPage.into()).await?;
     let old = match stored {
         Some(stored) => open_stored(client, terminal, &stored, &selection, args).await?,
@@ -53,8 +53,8 @@ pub(super) async fn run(
             .await
             .map_err(explain_compaction)?,
     };
-    // A backup that is read with `--at` or `--rev` is a backup chain. If the chain is of this cluster, treat it like the
-    // cluster's own history, because it too proves which keys did not exist at that point.
+    // `--at` or `--rev` implies that the backup is a backup chain. If the chain was taken from this cluster, apply the same
+    // rules as for the cluster's own history. Like that history, the chain proves which keys did not exist at the chosen point.
     let is_own = old.cluster_id.is_some() && old.cluster_id == client.cluster_id();
     if basis == Basis::Backup && is_own && (args.rev.is_some() || args.at.is_some()) {
         rules.basis = Basis::History;
@@ -178,7 +178,8 @@ fn explain_compaction(error: impl Into<CliError>) -> CliError {
     }
 }
 
-/// Writes the changes, or only lists them in a dry run. An error says how many changes were made.
+/// Writes the changes of `plan` to the cluster, and prints a report of them. A dry run only prints the report. If writing fails
+/// partway, the error says how many changes were made.
 pub(crate) async fn carry_out(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
@@ -217,7 +218,7 @@ pub(crate) async fn carry_out(
     }
 }
 
-/// Writes the changes. Returns the first key that was left out because it is too large.
+/// Writes the changes of `plan` to the cluster. Keys that are too large for one write are skipped, and the first such key is returned.
 async fn write(
     client: &KvClient,
     terminal: &mut Terminal<'_>,

@@ -1,4 +1,4 @@
-//! Completes commands and flags from the definition of the command line, and keys from the cluster.
+//! Tab completion for the interactive shell. Commands and flags come from the clap definition, and keys are read from the cluster.
 
 use std::ffi::OsString;
 
@@ -104,7 +104,8 @@ fn takes_key(argument: &Arg) -> bool {
 
 fn key_candidates(level: &Level, prefix: &[u8]) -> Vec<Pair> {
     let directory = &prefix[..prefix.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1)];
-    // No argument can hold a zero byte, and a key such as `--all` would be taken for a flag.
+    // Leave out keys that cannot be passed as an argument. No argument can hold a zero byte, and a key such as `--all` would be
+    // taken for a flag.
     let usable = level.names.iter().filter(|name| !name.contains(&0) && !name.starts_with(b"-"));
     let mut candidates: Vec<_> = usable
         .map(|name| Pair {

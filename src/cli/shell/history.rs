@@ -10,10 +10,11 @@ use rustyline::history::{FileHistory, History};
 
 use crate::output::Terminal;
 
-/// Most lines in the history. They cover weeks of use, and the file is still quick to read at each start.
+/// Maximum number of lines in the shell's history. That covers weeks of use, and keeps the file quick to read at startup.
 pub(super) const LINES_MAX_COUNT: usize = 1_000;
 
-/// The path of the file. Without a home, or after a failure, the history stays in memory.
+/// The path of the shell's history file. It is `None` if there is no home directory or a file access has failed, and the history
+/// is then kept only in memory.
 pub(super) struct HistoryFile(Option<PathBuf>);
 
 impl HistoryFile {
@@ -27,7 +28,8 @@ impl HistoryFile {
         file
     }
 
-    /// Saves a line at once, so that a closed terminal loses nothing. The editor locks the file and sets mode 0600.
+    /// Adds `text` to the history, unless it may contain a secret or a line of it begins with whitespace. The file is appended
+    /// to at once, so that closing the terminal loses nothing. The line editor locks the file and sets its mode to 0600.
     pub(super) fn add(&mut self, history: &mut FileHistory, text: &str, terminal: &mut Terminal<'_>) {
         if !is_private(text) && history.add(text.trim_end_matches('\n')).unwrap_or(false) {
             self.access(terminal, |path| history.append(path));

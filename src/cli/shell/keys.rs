@@ -10,11 +10,11 @@ use aspen_model::{KeyRange, RangeRequest, next_key};
 use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 
-/// More names than this do not fit a screen.
+/// Maximum number of names in a listing for Tab completion. More would not fit on a screen.
 const NAMES_MAX_COUNT: usize = 90;
 
-/// Key limit of one request. Larger pages would gain little, because most keys of a page may be in the same directory, and so
-/// yield only one name.
+/// Maximum number of keys per range request. Larger pages would gain little, because most keys of a page may be in the same
+/// directory, and so yield only one name.
 const PAGE_KEYS: i64 = 100;
 
 /// Timeout of a listing. It is short, because the shell does not respond to the keyboard meanwhile.
@@ -32,7 +32,7 @@ pub(super) struct Level {
 pub(super) async fn list(client: &KvClient, prefix: &[u8]) -> Level {
     let deadline = Instant::now() + LIST_TIMEOUT;
     let range = KeyRange::prefix(prefix.to_vec());
-    // A stale read works without a quorum too.
+    // Use a serializable (possibly stale) read, so that completion also works without a quorum.
     let mut request = RangeRequest { limit: PAGE_KEYS, keys_only: true, serializable: true, ..range.into() };
     let mut names = Vec::new();
     while let Ok(Ok(page)) = timeout_at(deadline, client.read(request.clone())).await {

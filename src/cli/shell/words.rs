@@ -1,9 +1,10 @@
-//! Splits typed text into words, and writes keys so that they can be typed.
+//! Splits text typed in the interactive shell into words, and escapes keys so that they can be typed there.
 //!
-//! Quotes and backslashes work as in a POSIX shell. Outside quotes, `\n`, `\r`, `\t` and `\xNN` also stand for bytes.
-//! They do so in `$'…'` too, as in bash.
-//! Pipes, redirections and variables are refused, because a pasted `put k "$X"` must not store the name of a variable.
-//! `shlex` has neither these escapes nor the position of an unfinished word.
+//! Quotes and backslashes work as in a POSIX shell. In addition, `\n`, `\r`, `\t` and `\xNN` denote bytes, both outside quotes
+//! and, as in bash, inside `$'…'`. Pipes, redirections and variables are refused, so that a pasted `put k "$X"` does not store
+//! the literal text `$X`.
+//!
+//! The `shlex` crate is not used, because it supports neither these escapes nor finding the start of an unfinished word.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -14,14 +15,15 @@ use aspen_client::printable::needs_escape;
 
 use crate::error::CliError;
 
-/// Text that may end in the middle of a word.
+/// Typed text, split into commands and words. The last word may be unfinished, as it is during Tab completion.
 #[derive(Default)]
 pub(super) struct Typed {
     /// The commands of earlier lines, if several were pasted.
     commands: Vec<Vec<OsString>>,
     /// The finished words of the last line.
     pub(super) words: Vec<OsString>,
-    /// The word at the end of the text, with its offset.
+    /// The possibly unfinished word at the end of the text: the byte offset at which it starts, and its unescaped bytes. `None`
+    /// if the text ends between words.
     pub(super) last: Option<(usize, Vec<u8>)>,
     mistake: Option<&'static str>,
 }
@@ -105,14 +107,15 @@ fn unescape(rest: &mut &[u8]) -> Option<u8> {
     }
 }
 
-/// The words of each line that is not empty.
+/// Splits `text` into commands, one per non-empty line, and each command into words. Fails on invalid quoting or unsupported
+/// shell syntax.
 pub(super) fn commands(text: &str) -> Result<Vec<Vec<OsString>>, CliError> {
     let mut typed = Typed::scan(text);
     typed.end_command();
     typed.mistake.map_or(Ok(typed.commands), |mistake| Err(CliError::Quoting { mistake }))
 }
 
-/// Writes bytes as one word without control characters.
+/// Escapes `bytes` so that the interactive shell reads them back as a single word. The result contains no control characters.
 pub(super) fn escape(bytes: &[u8]) -> String {
     let mut word = String::new();
     for chunk in bytes.utf8_chunks() {
