@@ -22,17 +22,20 @@ fn quoted_number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::E
 }
 
 impl KvClient {
-    /// Admits a client, and returns its ticket or its token.
+    /// Registers a new client with the cluster. Returns the credential that the new client needs, if any: a bearer token, or a
+    /// ticket with which it registers its key.
     ///
     /// # Errors
+    ///
     /// See [`ClientError`].
     pub async fn add_client(&self, client: &NewClientForm) -> Result<NewClient, ClientError> {
         self.change("/clients", to_json(client)).await
     }
 
-    /// Lists the clients.
+    /// Lists the clients that are registered with the cluster.
     ///
     /// # Errors
+    ///
     /// See [`ClientError`].
     pub async fn clients(&self) -> Result<ClientsForm, ClientError> {
         self.get_json("/clients").await
@@ -65,7 +68,7 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn audit(&self, limit: usize) -> Result<AuditForm, ClientError> {
-        // A member without a quorum answers too, with the records that it has.
+        // This request needs no quorum: a member without one answers with the audit records that it has.
         let call = self.call(Method::GET, format!("/audit?limit={limit}"), Bytes::new(), Repeat::Freely);
         self.send(Call { probes_first: true, ..call }).await
     }

@@ -22,8 +22,8 @@ const LABEL_MAX_BYTES: usize = 63;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
     has_tls: bool,
-    /// The host and port. For a Unix socket, it is the socket's path in hexadecimal digits, so that the path is part of the URI
-    /// by which connections are pooled.
+    /// The host and port. For a Unix socket, this is the socket's path, hex-encoded. That makes the path part of the URI, which
+    /// the HTTP client uses as the key of its connection pool.
     authority: Authority,
     pub(crate) is_unix: bool,
 }
@@ -66,9 +66,12 @@ impl FromStr for Address {
     }
 }
 
-/// Adds the default port to a host that has none. Returns `None`, so that the address is refused, for two kinds of host. A bare
-/// number is probably a port. A word that is too long for a host name may be a secret ticket, which must not be sent to a name
-/// server.
+/// Appends the default port to an `authority` that has none. Returns `None` if it already has a port.
+///
+/// It also returns `None` for two kinds of host, which the caller then refuses for lack of a port:
+///
+/// - A bare number, which was probably meant as a port.
+/// - A word that is too long for a host name. It may be a secret ticket, which must not be sent to a DNS server.
 fn with_default_port(authority: &Authority) -> Option<Authority> {
     let host = authority.host();
     let is_number = host.bytes().all(|byte| byte.is_ascii_digit());
@@ -104,7 +107,7 @@ impl fmt::Display for Address {
     }
 }
 
-/// Decodes the authority of a Unix socket's address.
+/// Recovers a Unix socket's path from `authority`, in which an `Address` stores that path hex-encoded.
 pub(super) fn socket_path(authority: &str) -> String {
     String::from_utf8_lossy(&HEXLOWER.decode(authority.as_bytes()).unwrap_or_default()).into_owned()
 }
@@ -122,12 +125,13 @@ impl Address {
         self.authority.as_str()
     }
 
-    /// The value for a request's `Host` header. A node refuses requests with a host name that it does not know, even on a Unix socket.
+    /// The value for a request's `Host` header: the host and port, or `localhost` for a Unix socket. A node refuses host names
+    /// that it does not know, even on a Unix socket.
     pub fn host_header(&self) -> &str {
         if self.is_unix { "localhost" } else { self.authority() }
     }
 
-    /// Whether it begins with `https://`.
+    /// Whether this address uses TLS, that is, begins with `https://`.
     pub fn has_tls(&self) -> bool {
         self.has_tls
     }
@@ -142,9 +146,10 @@ impl Address {
         }
     }
 
-    /// The URI of a path, for an [`AnyConnector`](crate::AnyConnector).
+    /// Builds the URI for requesting `path` at this address through an [`AnyConnector`](crate::AnyConnector).
     ///
     /// # Panics
+    ///
     /// If the path is not valid in a URI.
     pub fn uri(&self, path: &str) -> Uri {
         Uri::builder()
@@ -199,7 +204,8 @@ impl Targets {
         }
     }
 
-    /// Makes later requests begin at the next configured address, if this failed address was the preferred one.
+    /// Records that `address` has failed. If it was the preferred address, the next configured one becomes preferred, so later
+    /// requests try that first.
     pub(super) fn avoid(&self, address: &Address) {
         let mut preferred = self.preferred();
         if *preferred == *address {
@@ -214,11 +220,12 @@ impl Targets {
     }
 }
 
-/// Returns the leader's address `http_addr`, which the node at `from` has reported, if it is safe to send requests there.
+/// Decides whether to follow a leader hint: the node at `from` has reported that the leader listens at `http_addr`. Returns the
+/// address to use, or `None` if the hint is unsafe.
 ///
 /// A loopback or unspecified address that another machine reports would lead to this machine, and the token would go to whatever
 /// listens here. If `from` is a Unix socket or a loopback port without TLS, the client cannot tell whether the network needs
-/// TLS. So it never follows such a node's report to another machine.
+/// TLS. So it never follows such a node's hint to another machine.
 pub(super) fn hinted(from: &Address, http_addr: SocketAddr) -> Option<Address> {
     let ip = http_addr.ip().to_canonical();
     let is_safe = if ip.is_loopback() { from.is_loopback() } else { from.has_tls || !from.is_loopback() };

@@ -17,8 +17,8 @@ use super::{Address, ClientError, Decoded, Effect, KvClient, to_json};
 /// Timeout for the next chunk of a backup. A node with a slow disk may pause for a long time.
 const CHUNK_TIMEOUT_MS: u64 = 30_000;
 
-/// The wait for a chunk is counted in steps of this length. So a suspension of this process, for example by Ctrl-Z, uses up at
-/// most one step of `CHUNK_TIMEOUT_MS`.
+/// Length of each of the short timers that together make up `CHUNK_TIMEOUT_MS`. If this process is suspended, for example by
+/// Ctrl-Z, only the current timer expires, and not the whole timeout.
 const WAIT_STEP_MS: u64 = 1_000;
 
 /// Timeout of the request that reports a backup chain's progress to the cluster. It can be short, because a node answers within
@@ -36,38 +36,43 @@ pub struct BackupBody {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum BackupFormat {
-    /// Format 4 from cluster version 5 on, and format 3 before.
+    /// Lets the node choose: format 4 if the cluster version is 5 or higher, and format 3 otherwise.
     #[default]
     Automatic,
-    /// Format 3, which releases from 0.1.2 on read.
+    /// Format 3, which is uncompressed. Release 0.1.2 and later can read it.
     Plain,
-    /// Format 4, which releases from 0.1.4 on write and read.
+    /// Format 4, which is compressed. Release 0.1.4 and later can write and read it.
     Compressed,
 }
 
 impl KvClient {
-    /// Begins to take a backup in format 3.
+    /// Requests a backup of the current state in file format 3, and returns the stream of its bytes.
     ///
     /// # Errors
+    ///
     /// See [`ClientError`].
     pub async fn backup(&self) -> Result<BackupBody, ClientError> {
         self.open_backup("/backup?format=3").await
     }
 
-    /// Begins to take a backup of the keys at an earlier revision. The backup has the current leases, users and roles.
-    /// A lease that has ended since that revision gets a TTL of 60 s, but a node of release 0.1.3 omits the keys of
-    /// such a lease.
+    /// Requests a backup of the keys as of an earlier `revision`, and returns the stream of its bytes. The leases, users and
+    /// roles in the backup are the current ones.
+    ///
+    /// If a key's lease has ended since `revision`, the backup gives that lease a TTL of 60 s. A node of release 0.1.3 omits
+    /// such keys instead.
     ///
     /// # Errors
+    ///
     /// See [`ClientError`].
     pub async fn backup_at(&self, revision: Revision) -> Result<BackupBody, ClientError> {
         self.open_backup(&format!("/backup/at?revision={revision}")).await
     }
 
-    /// Begins to take a backup in the given format, like [`Self::backup_at`] if there is a revision, and otherwise like
-    /// [`Self::backup`].
+    /// Requests a backup in `format`, and returns the stream of its bytes. With a `revision`, it has the same contents as
+    /// [`Self::backup_at`], and otherwise the same as [`Self::backup`].
     ///
     /// # Errors
+    ///
     /// See [`ClientError`].
     pub async fn backup_as(
         &self,
@@ -98,9 +103,11 @@ impl KvClient {
         Ok(BackupBody { address, body })
     }
 
-    /// Reports that a backup has reached its destination, for the audit log and the metric of the last backup.
+    /// Tells the cluster that a backup has been stored at `location`. The cluster records this in its audit log and in its
+    /// last-backup metric.
     ///
     /// # Errors
+    ///
     /// See [`ClientError`].
     pub async fn report_stored_backup(&self, location: &str) -> Result<(), ClientError> {
         let body = to_json(&StoredBackupForm { location: location.to_owned() });
@@ -108,19 +115,22 @@ impl KvClient {
         self.send::<IgnoredAny>(call).await.map(drop)
     }
 
-    /// Reads the leases, users, roles and clients, unless they still have the checksum `known`.
+    /// Reads the cluster's catalog: its leases, users, roles and clients. `known` is the checksum of a catalog that the caller
+    /// already has. If it still matches, the reply omits the catalog.
     ///
     /// # Errors
+    ///
     /// See [`ClientError`].
     pub async fn backup_catalog(&self, known: Option<u32>) -> Result<CatalogForm, ClientError> {
         let query = known.map(|known| format!("?known={known}")).unwrap_or_default();
         self.get_json(format!("/backup/catalog{query}")).await
     }
 
-    /// Tells the cluster how far a backup chain has come: the chain can restore the state of `behind` ago. The cluster shows
-    /// this in its status and metrics.
+    /// Tells the cluster how far a backup chain lags: the newest state that the chain can restore is `behind` old. The cluster
+    /// shows this in its status and metrics.
     ///
     /// # Errors
+    ///
     /// See [`ClientError`].
     pub async fn report_backup_chain(&self, behind: Duration) -> Result<(), ClientError> {
         let deadline = Deadline::after(Duration::from_millis(PROGRESS_TIMEOUT_MS));
@@ -130,9 +140,10 @@ impl KvClient {
         self.send::<IgnoredAny>(call).await.map(drop)
     }
 
-    /// Runs one step of a restore.
+    /// Sends one step of a restore to the cluster, such as its begin, a chunk of keys, or its commit.
     ///
     /// # Errors
+    ///
     /// See [`ClientError`].
     pub async fn restore_step(&self, step: &RestoreStep) -> Result<Reply, ClientError> {
         let Decoded(reply): Decoded<Reply> = self.send_step(step).await?;
@@ -140,9 +151,12 @@ impl KvClient {
         Ok(reply)
     }
 
-    /// Runs one step of a restore. The reply to a commit or a mirror step may include a report.
+    /// Like `restore_step`, but the reply may also include a report: whether the source's revision numbers were kept, and how
+    /// many users, roles and clients were added. Only a commit, or a step that mirrors an import's later changes, can have a
+    /// report.
     ///
     /// # Errors
+    ///
     /// See [`ClientError`].
     pub async fn restore_step_with_report(
         &self,
@@ -166,7 +180,8 @@ impl KvClient {
 }
 
 impl BackupBody {
-    /// The HTTP trailer that says why a backup has failed. A request asks for it with a header of the same name.
+    /// Name of the HTTP trailer in which a node says why a backup failed while streaming. A client asks for the trailer by
+    /// sending a request header with the same name.
     pub const ERROR_TRAILER: &str = "aspen-error";
 
     /// The address of the node that sends the backup.

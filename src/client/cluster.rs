@@ -1,6 +1,6 @@
-//! The cluster over HTTP: status, membership, peers.
+//! Client calls for the cluster's status, membership and peers.
 //!
-//! A request that bootstraps or changes a cluster is retried only if it is certain that no node has begun it.
+//! A request that bootstraps or changes a cluster is retried only if it is certain that no node has started to execute it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -73,17 +73,19 @@ impl KvClient {
         self.get_node_view("/health", Some(StatusCode::SERVICE_UNAVAILABLE)).await
     }
 
-    /// The answering node's ticket, and the nodes that it knows of.
+    /// Returns the answering node's own ticket (its public key and addresses), and the peers that it knows.
     ///
     /// # Errors
+    ///
     /// See [`ClientError`].
     pub async fn peers(&self) -> Result<PeersForm, ClientError> {
         self.get_json("/peers").await
     }
 
-    /// Adds the nodes with these tickets to the answering node's peers.
+    /// Adds nodes to the answering node's list of peers. Each of `tickets` holds one node's public key and addresses.
     ///
     /// # Errors
+    ///
     /// See [`ClientError`].
     pub async fn add_peers(&self, tickets: Vec<String>) -> Result<PeersForm, ClientError> {
         let body = to_json(&AddPeersForm { peers: tickets });
@@ -111,9 +113,11 @@ impl KvClient {
         self.send(Call { of_any_cluster: true, probes_first: false, ..call }).await
     }
 
-    /// Adds a node without a vote and waits until it has caught up.
+    /// Adds a node as a learner (a non-voting member), and waits until it has caught up. `ticket` holds the node's public key
+    /// and addresses.
     ///
     /// # Errors
+    ///
     /// See [`ClientError`].
     pub async fn add_learner(&self, ticket: impl Into<String>) -> Result<MembershipChanged, ClientError> {
         self.change("/add-learner", to_json(&AddLearnerForm { ticket: ticket.into() })).await
@@ -141,16 +145,17 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn revoke_ticket(&self, id: TicketId) -> Result<(), ClientError> {
-        // If the first attempt took effect, a retry would fail because the ticket no longer exists.
+        // This request is never retried. If the first attempt took effect, a retry would fail because the ticket no longer exists.
         let path = format!("/tickets/{id}");
         let call = self.call(Method::DELETE, path, Bytes::new(), Repeat::Never);
         let RevokedForm { .. } = self.send(Call { effect: Effect::Change, ..call }).await?;
         Ok(())
     }
 
-    /// Replaces a member with the new node that has this ticket.
+    /// Replaces the member `node_id` with a new node. `ticket` holds the new node's public key and addresses.
     ///
     /// # Errors
+    ///
     /// See [`ClientError`].
     pub async fn replace_member(
         &self,
@@ -200,12 +205,13 @@ impl KvClient {
         self.change_membership(MembershipChange { voters: Some(voters), ..MembershipChange::default() }).await
     }
 
-    /// Prepares a request with the usual timeouts.
+    /// Builds a `Call`, without sending it, whose deadline is the client's normal timeout from now.
     pub(super) fn call(&self, method: Method, path: impl Into<Path>, body: Bytes, repeat: Repeat) -> Call {
         Call::new(method, path, body, repeat, Deadline::after(self.inner.timeout))
     }
 
-    /// Prepares a request for an operation that waits for other nodes.
+    /// Builds a POST `Call`, without sending it, for a cluster change that waits for other nodes, such as a membership change.
+    /// It has longer timeouts than a normal call.
     pub(super) fn slow_call(&self, path: impl Into<Path>, body: Bytes, repeat: Repeat) -> Call {
         let call = Call::new(Method::POST, path, body, repeat, Deadline::after(self.inner.slow_timeout));
         let attempt_timeout = Duration::from_millis(SLOW_ATTEMPT_TIMEOUT_MS);

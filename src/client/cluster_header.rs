@@ -1,5 +1,5 @@
-//! The HTTP header with a cluster's ID. A request names the cluster that it is for, and a response names the node's
-//! cluster.
+//! The HTTP header `aspen-cluster-id`. In a request, it names the cluster that the client expects. In a response, it names the
+//! cluster that the node belongs to.
 
 use aspen_model::ClusterId;
 use hyper::header::{HeaderName, HeaderValue};
@@ -15,13 +15,13 @@ impl ClusterHeader {
     /// The header's name.
     pub const NAME: HeaderName = HeaderName::from_static("aspen-cluster-id");
 
-    /// The header of a cluster.
+    /// Encodes the cluster ID `id` as a header value.
     pub fn new(id: ClusterId) -> Self {
         let value = HeaderValue::try_from(id.to_string()).expect("an id is of hex digits and dashes");
         Self { id, value }
     }
 
-    /// The id.
+    /// The cluster ID that this header carries.
     pub fn id(&self) -> ClusterId {
         self.id
     }

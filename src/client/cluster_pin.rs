@@ -19,8 +19,11 @@ use crate::error::ClusterMismatch;
 /// next process accepts any cluster.
 const REMEMBER_TIMEOUT_MS: u64 = 1_000;
 
-/// The one cluster whose responses this client accepts. It is the cluster that the caller configured, or else the one that an
-/// earlier process saved for these addresses, or else the first one that a response names. Once set, it never changes.
+/// The one cluster whose responses this client accepts. Once set, it never changes. It is the first of these that exists:
+///
+/// - The cluster that the caller configured.
+/// - The cluster that an earlier process saved for the same addresses.
+/// - The cluster that is named in the first response with a cluster ID.
 #[derive(Debug, Default)]
 pub(super) struct PinnedCluster {
     pinned: OnceLock<ClusterHeader>,
@@ -41,10 +44,11 @@ struct Memory {
 }
 
 impl PinnedCluster {
-    /// Pins the cluster `given`, or else the cluster that is remembered for these addresses, if there is one.
+    /// Pins the cluster `given`. Without one, pins the cluster that `known` has saved for `addresses`, if any.
     ///
     /// # Errors
-    /// [`BuildError::SeveralClusters`] if more than one is known there.
+    ///
+    /// [`BuildError::SeveralClusters`] if `given` is `None` and the addresses are saved with different cluster IDs.
     pub(super) fn new(
         given: Option<ClusterId>,
         known: Option<KnownClusters>,
@@ -92,9 +96,9 @@ impl PinnedCluster {
         None
     }
 
-    /// Saves the cluster's ID once the cluster has answered. The ID is saved for all of the client's addresses, because
-    /// the caller gave them as those of one cluster. If saving fails, requests still succeed, but the next process is
-    /// not pinned.
+    /// Saves the pinned cluster's ID to disk for later processes. It does nothing until that cluster has answered, and tries
+    /// only once. The ID is saved for all of the client's addresses, because the caller gave them as those of one cluster. If
+    /// saving fails, requests still succeed, but the next process accepts any cluster.
     pub(super) async fn remember(&self) {
         let (Some(memory), Some(cluster_id)) = (&self.memory, self.id()) else { return };
         if !memory.has_answered.load(Ordering::Relaxed)
@@ -115,7 +119,8 @@ impl PinnedCluster {
     }
 }
 
-/// The cluster that is known at these addresses.
+/// Returns the cluster ID that `known` has saved for `addresses`, or `None` if none of them has one. Fails if they are saved
+/// with different IDs.
 fn remembered(known: &KnownClusters, addresses: &[Address]) -> Result<Option<ClusterId>, BuildError> {
     let found = addresses.iter().filter_map(|address| Some((address.clone(), known.at(address)?)));
     let found: Vec<_> = found.collect();

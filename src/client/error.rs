@@ -11,11 +11,11 @@ use crate::unix_socket::{denial, is_denial};
 /// Codes whose error message already says that the outcome is unknown.
 const UNKNOWN_OUTCOME_CODES: [&str; 2] = ["outcome_unknown", "timeout"];
 
-/// Advice for when the cluster that answers is not the remembered one.
+/// Advice for when an address answers with a different cluster ID than the one that an earlier run saved for it.
 const CHANGED_CLUSTER_ACTION: &str = "the node has probably lost its data directory and bootstrapped a new, empty cluster. Stop it, then put the directory back, or remove the node and let it join again. If you expect the new cluster, as after `aspen-node recover`, confirm its ID once";
 
-/// Advice for when the answering cluster is not the one that the client expects, but one of the two was recovered from the other
-/// by `aspen-node recover`. Their IDs do not show which is the newer one.
+/// Advice for when the answering cluster is not the expected one, but is related to it: `aspen-node recover` created one of them
+/// from the other. The text does not say which cluster is newer, because their IDs do not show that.
 const RECOVERED_ACTION: &str = "`aspen-node recover` keeps the data, and gives the cluster a new ID. If this node is in the recovered cluster, confirm its ID, and restart the clients with it";
 
 /// Why a client could not be made.
@@ -24,13 +24,13 @@ pub enum BuildError {
     /// A certificate or a key cannot be used.
     #[error(transparent)]
     Tls(#[from] crate::tls::TlsFileError),
-    /// There is nowhere to send a request to.
+    /// No node address was given, so the client could not send any request.
     #[error("no node address was given")]
     NoAddress,
-    /// The addresses are remembered as belonging to different clusters.
+    /// Earlier runs saved different cluster IDs for the given addresses, so it is unclear which cluster is meant.
     #[error("the given addresses were last seen in different clusters: {}", each(known))]
     SeveralClusters {
-        /// The addresses at which a cluster is known.
+        /// Each given address that has a saved cluster ID, with that ID.
         known: Vec<(Address, ClusterId)>,
     },
 }
@@ -55,9 +55,9 @@ pub enum ClientError {
     Refused {
         /// The node's error: its code, message and advice.
         error: Box<ErrorBody>,
-        /// The node.
+        /// The address of the node that returned the error.
         address: Address,
-        /// The effect that an earlier attempt may have had.
+        /// What an attempt of this request may have changed, or `None` if it is certain that nothing was changed.
         outcome_unknown: Option<Effect>,
     },
     /// No node answered in time.
@@ -67,9 +67,9 @@ pub enum ClientError {
         tried: Vec<Address>,
         /// The total time of all attempts.
         waited_ms: u64,
-        /// The outcome of the last attempt.
+        /// Why the last attempt failed.
         reason: String,
-        /// The effect that an attempt may have had.
+        /// What an attempt of this request may have changed, or `None` if it is certain that nothing was changed.
         outcome_unknown: Option<Effect>,
     },
     /// The response cannot be parsed. The server is not an Aspen node, or runs a newer version.
@@ -101,7 +101,7 @@ pub enum ClientError {
         found: ClusterId,
         /// Whether the client's cluster was remembered from an earlier run, and not given by the caller.
         is_remembered: bool,
-        /// Why another address gave no answer at all, if there was such an address.
+        /// If one of the client's other addresses did not answer at all, the reason why.
         elsewhere: Option<String>,
         /// The effect that the request may have had, in either cluster.
         outcome_unknown: Option<Effect>,
@@ -113,22 +113,22 @@ pub enum ClientError {
     Busy {
         /// The number of writes in flight.
         in_work: usize,
-        /// How long it waited.
+        /// How long the call waited for one of the writes in flight to complete, in milliseconds.
         waited_ms: u64,
     },
     /// A streamed response was interrupted.
     #[error("the response from {address} was interrupted: {reason}")]
     BrokenOff {
-        /// The node.
+        /// The address of the node that was sending the response.
         address: Address,
-        /// The reason.
+        /// Why the response was interrupted.
         reason: String,
     },
-    /// This client has lost its place in a lock or an election: the key with which it held the lock or leadership, or waited for
-    /// it, no longer exists.
+    /// This client's key in a lock or an election no longer exists: another client deleted it, or its lease expired. The client
+    /// has therefore lost the lock or leadership, or its position in the queue for it.
     #[error("the key {} was deleted, by another client or because its lease expired", .key.escape_ascii())]
     OutOfQueue {
-        /// The key.
+        /// The deleted key, with which this client held or awaited the lock or leadership.
         key: Bytes,
     },
     /// The request cannot be expressed in the HTTP API. Nothing was sent.
@@ -233,8 +233,9 @@ impl ClientError {
 
     /// Whether waiting may help: the cluster [is unavailable](Self::is_unavailable), but has not been replaced by another cluster.
     pub fn is_outage(&self) -> bool {
-        // An answer from another cluster means that the client's cluster was replaced only if no address was unresponsive.
-        // Otherwise, the client's cluster may still come back at that address. It will not if a recovery has given it a new ID.
+        // If another cluster answered and no address was unresponsive, the client's cluster has been replaced. If some address
+        // was unresponsive, the client's cluster may still come back there, so waiting may help. The exception is a recovery:
+        // the cluster then has a new ID, and does not come back under the old one.
         let is_replaced = matches!(self, Self::OtherCluster { elsewhere: None, .. });
         self.is_unavailable() && !is_replaced && !self.is_after_recovery()
     }
@@ -309,7 +310,7 @@ fn list(tried: &[Address]) -> String {
     if tried.is_empty() { "any node".to_owned() } else { tried.join(", ") }
 }
 
-/// The client's cluster, and the different cluster that a response named.
+/// A response came from the wrong cluster: the client expected `asked`, but the response named `found`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ClusterMismatch {
     pub(super) asked: ClusterId,

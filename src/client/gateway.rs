@@ -1,6 +1,6 @@
-//! Translates the errors of etcd's JSON gateway, through which users and roles are managed, into Aspen's own.
+//! Translates errors from etcd's JSON gateway into Aspen's own errors. The client uses that gateway to manage users and roles.
 //!
-//! The translation matches etcd's error texts. They are stable, because etcd's clients compare them too.
+//! Errors are recognized by etcd's error texts. Those texts are stable, because etcd's clients compare them too.
 
 use aspen_model::AuthNoun::{Role, User};
 use aspen_model::json::{ErrorBody, ErrorForm};
@@ -24,7 +24,8 @@ pub(super) struct Subject {
 #[derive(Deserialize)]
 struct GatewayError {
     error: String,
-    /// Aspen's own error, which a node adds to etcd's if it has refused the token. It gives the reason, which etcd's text does not.
+    /// The same error in Aspen's format, which a node adds if it refused the request's token. Unlike etcd's error text, it says
+    /// why the token was refused.
     aspen: Option<ErrorBody>,
 }
 

@@ -1,4 +1,4 @@
-//! Past changes, and the times of revisions.
+//! Client methods that read past changes to keys, and convert between revisions and times.
 
 use std::time::Duration;
 
@@ -10,10 +10,11 @@ use super::request::Repeat;
 use super::{ClientError, KvClient, to_json};
 
 impl KvClient {
-    /// The newest revision at a given time, which is in milliseconds since 1970 and is rounded down to a second.
+    /// Returns the revision that was the newest at `time_ms`. The time is in milliseconds since 1970, and is rounded down to a second.
     ///
     /// # Errors
-    /// See [`ClientError`]. It needs cluster version 4, and a history that reaches back so far.
+    ///
+    /// See [`ClientError`]. The call needs cluster version 4, and fails if the cluster's history does not reach back to `time_ms`.
     pub async fn revision_at(&self, time_ms: u64) -> Result<RevisionAtForm, ClientError> {
         self.get_json(format!("/revision?at_ms={time_ms}")).await
     }
@@ -23,8 +24,8 @@ impl KvClient {
     /// # Errors
     /// Those of [`Self::revision_at`].
     pub async fn revision_ago(&self, ago: Duration) -> Result<RevisionAtForm, ClientError> {
-        // Add the time that the request for the cluster's clock takes to `ago`. That request can be slow if it is retried during
-        // an election, and the result would then be for a later moment than the caller meant.
+        // Fetch the cluster's clock, and increase `ago` by the time that this request takes. The request can be slow if it is
+        // retried during an election. Without the correction, the result would be for a later moment than the caller meant.
         let began = std::time::Instant::now();
         let now_ms = self.revision_times(Revision(0), Revision(0)).await?.now_ms;
         let ago_ms = u64::try_from(ago.saturating_add(began.elapsed()).as_millis()).unwrap_or(u64::MAX);
@@ -43,9 +44,10 @@ impl KvClient {
         self.get_json(format!("/revision-times?from={from}&to={to}")).await
     }
 
-    /// One page of the changes of a key or a prefix, the oldest first.
+    /// Reads one page of the changes to a key or a prefix, oldest first.
     ///
     /// # Errors
+    ///
     /// See [`ClientError`].
     pub async fn history(&self, form: &HistoryForm) -> Result<HistoryReplyForm, ClientError> {
         self.send(self.call(Method::POST, "/history", to_json(form), Repeat::Concurrently)).await

@@ -1,5 +1,5 @@
-//! Expands paths that begin with `~`. A shell does that at the start of an argument, but not in a file or after
-//! `--flag=`.
+//! Expands a leading `~` in a path to the home directory. A shell expands `~` at the start of an argument, but not inside a file
+//! or after `--flag=`.
 
 use std::path::{Path, PathBuf};
 

@@ -39,7 +39,7 @@ impl KnownClusters {
         Some(Self::in_dir(state_home()?.join("clusters")))
     }
 
-    /// The cluster that answered at this address last.
+    /// Returns the saved ID of the cluster that last answered at `address`, if there is one.
     pub fn at(&self, address: &Address) -> Option<ClusterId> {
         fs::read_to_string(self.file_of(address)).ok()?.trim().parse().ok()
     }
@@ -77,7 +77,8 @@ fn write_synced(path: &Path, cluster_id: ClusterId) -> io::Result<()> {
     file.sync_all()
 }
 
-/// The directory in which `aspen` keeps the state of this user; none for a user without a home.
+/// Returns the directory in which `aspen` keeps per-user state: `$XDG_STATE_HOME/aspen`, or else `$HOME/.local/state/aspen`.
+/// Returns `None` if neither variable holds an absolute path.
 pub fn state_home() -> Option<PathBuf> {
     state_home_of(env::var_os("XDG_STATE_HOME"), env::var_os("HOME"))
 }

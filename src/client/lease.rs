@@ -1,7 +1,8 @@
 //! Leases, and the locks and elections that are built on them.
 //!
-//! Each contender for a name puts a key with a lease under `NAME/`, and the client with the oldest key holds the name.
-//! etcd's clients build the same queues, so they can compete for a lock with this client.
+//! To compete for the lock or election `NAME`, a client puts a key with a lease under `NAME/`. These keys form a queue, and the
+//! client with the oldest key holds the lock or is the leader. etcd's clients use the same layout, so they can compete for a
+//! lock with this client.
 
 use std::time::Duration;
 
@@ -19,22 +20,22 @@ use super::{ClientError, KvClient, to_json};
 /// How many times a lease is renewed within one TTL.
 const RENEWALS_PER_TTL: u32 = 3;
 
-/// Maximum number of concurrent attempts at one lease renewal. Several are allowed because a renewal costs a node little, and a
-/// load balancer may send repeated attempts to the same failed member.
+/// Maximum number of concurrent attempts at one lease renewal. A load balancer may send several attempts to the same failed
+/// member, so more may be needed to reach a working one. Each renewal costs a node little.
 const RENEWAL_ATTEMPTS_COUNT: usize = 5;
 
-/// Pause before a failed renewal, or a failed check of the held key, is retried.
+/// Pause before the client retries a failed lease renewal, or a failed step in acquiring or monitoring a lock.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// While the client watches a key for its deletion, it also reads the key at this interval. The watch alone would not report the
-/// deletion if its member lags.
+/// While the client watches a key for its deletion, it also reads the key at this interval. The watch alone could miss the
+/// deletion if the member that serves the watch lags behind.
 const REREAD_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The guard of a lock or a leadership: this client's lease, and the key that is attached to it.
 pub struct Held {
     client: KvClient,
     lease: LeaseForm,
-    /// The key.
+    /// This client's key in the lock's queue: the lock's name, a slash, and the lease ID in hex.
     pub key: Bytes,
     /// The revision that created the key.
     pub created: Revision,
@@ -62,9 +63,10 @@ impl KvClient {
         self.send(Call { attempts_count: RENEWAL_ATTEMPTS_COUNT, ..call }).await
     }
 
-    /// The time that a lease has left, and its keys in base64.
+    /// Returns a lease's remaining time and the keys attached to it. The keys are in base64.
     ///
     /// # Errors
+    ///
     /// See [`ClientError`].
     pub async fn lease(&self, lease: u64) -> Result<LeaseLeftForm, ClientError> {
         self.get_json(format!("/leases/{lease}?encoding=base64")).await
@@ -87,13 +89,14 @@ impl KvClient {
         self.send(self.call(Method::DELETE, format!("/leases/{lease}"), Bytes::new(), Repeat::Freely)).await
     }
 
-    /// Waits until this client holds the lock or leadership `name`, with a new lease. `value` is stored in this client's key,
-    /// where other clients can read it.
+    /// Acquires the lock or leadership `name` with a new lease, and waits as long as that takes. `value` is stored in this
+    /// client's key in the queue for `name`, where other clients can read it.
     ///
     /// The wait continues through any outage, but fails if the cluster goes through a disaster recovery. The client keeps its
     /// place in the queue if its lease survives the outage, and otherwise queues again.
     ///
     /// # Errors
+    ///
     /// See [`ClientError`]. An outage is an error only if the cluster has never served this client, because the client's
     /// addresses may then be wrong.
     pub async fn hold(
@@ -133,11 +136,12 @@ impl KvClient {
         self.hold_or_resume(&name.into(), &value.into(), ttl_s, &mut None, give_up).await
     }
 
-    /// Like [`KvClient::hold_unless`], but stores the lease's ID in `lease`. After an error, the caller can pass that ID to
-    /// another call, which resumes at the same position in the queue. If the caller queued again with a new lease, its old key
-    /// would block `name` until the old lease expired.
+    /// Like [`KvClient::hold_unless`], but can be resumed after an error. The call stores its lease's ID in `lease`, and another
+    /// call with that ID keeps the same position in the queue. Queuing again with a new lease would instead leave the old key
+    /// blocking `name` until the old lease expired.
     ///
     /// # Errors
+    ///
     /// Those of [`KvClient::hold_unless`].
     pub async fn hold_or_resume(
         &self,
@@ -157,7 +161,7 @@ impl KvClient {
             turn = Box::pin(self.renew_until_turn(name, &mut held)) => return turn.map(|()| Ok(held)),
             Some(holder) = Box::pin(other_holder) => holder?,
         };
-        // If this fails, the key leaves the queue when its lease expires.
+        // Ignore a failed release: this client's key still leaves the queue when its lease expires.
         held.release().await.ok();
         Ok(Err(holder))
     }
@@ -209,8 +213,8 @@ impl KvClient {
             }
         };
         tokio::select! {
-            // Check the lease first. If renewing has failed just as the client's turn has come, the lease may have expired, so
-            // the client must not take the lock.
+            // Poll the lease renewal first. If it fails just as this client reaches the front of the queue, the lease may have
+            // expired, so the client must not take the lock.
             biased;
             lost = held.renew(Duration::ZERO) => return Err(lost),
             turn = Box::pin(turn) => turn?,
@@ -284,17 +288,17 @@ impl Held {
         self.ends_at
     }
 
-    /// Keeps renewing the lease until the lock is lost, because renewing fails or the key is deleted. Returns the reason. The
-    /// future can be dropped at any time.
+    /// Keeps renewing the lease, and returns only when the lock is lost: either renewal has failed, or the lock's key was
+    /// deleted. The returned error says which. The future can be dropped at any time.
     pub async fn lost(&mut self) -> ClientError {
         self.lost_but_for(Duration::ZERO).await
     }
 
-    /// Like [`Held::lost`], but if renewals keep failing, returns while the lease still has `left` to live. The caller can use
-    /// that time to stop the work that needs the lease.
+    /// Like [`Held::lost`], but if renewals keep failing, returns `left` before the lease can expire. The caller can use that
+    /// time to stop the work that needs the lease.
     ///
-    /// The caller gets no such time if the cluster reports that the lease or the key is gone, or after a disaster recovery of
-    /// the cluster, which may have lost the key.
+    /// The caller gets no such warning time if the cluster reports that the lease or the key is gone. The same holds after a
+    /// disaster recovery of the cluster, which may have lost the key.
     pub async fn lost_but_for(&mut self, left: Duration) -> ClientError {
         let client = self.client.clone();
         let key = self.key.clone();
@@ -333,7 +337,7 @@ impl Held {
         }
     }
 
-    /// Tries to renew the lease until only `left` of its time remains.
+    /// Renews the lease once, retrying while the cluster is unavailable. Gives up `left` before the lease can expire.
     async fn renew_once(&mut self, left: Duration) -> Result<(), ClientError> {
         let ttl = Duration::from_secs(self.lease.ttl_s);
         let until = self.ends_at - left;
@@ -387,7 +391,8 @@ impl Held {
     /// Releases the lock or leadership by revoking its lease.
     ///
     /// # Errors
-    /// See [`ClientError`]. The lease then ends by itself.
+    ///
+    /// See [`ClientError`]. After an error, the lease still expires by itself.
     pub async fn release(self) -> Result<(), ClientError> {
         self.client.revoke_lease(self.lease.lease).await.map(drop)
     }

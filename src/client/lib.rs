@@ -89,8 +89,8 @@ const SLOW_TIMEOUT_MS: u64 = 45_000;
 const SLOW_ATTEMPT_TIMEOUT_MS: u64 = limits::HTTP_REQUEST_TIMEOUT_MS + 1_000;
 
 /// Maximum number of retries of a write that is refused because the cluster may have forgotten its session. Each retry carries a
-/// newer `since`, which is a revision that the client has seen. The cluster forgets further sessions between two attempts only
-/// while thousands of clients write at once.
+/// newer `since`, which is a revision that the client has seen. A retry is refused again only if the cluster has forgotten more
+/// sessions in the meantime, which takes thousands of clients writing at once.
 const SINCE_MAX_RETRIES: usize = 5;
 
 const _: () = assert!(limits::CLIENT_ATTEMPT_TIMEOUT_MS * 2 < TIMEOUT_MS);
@@ -144,14 +144,14 @@ const _: () = {
 /// The outcome of deleting a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Deleted {
-    /// The store's revision afterwards.
+    /// The store's revision after the deletion.
     pub revision: Revision,
     /// How many keys were deleted.
     pub deleted: u64,
 }
 
 impl KvClientBuilder {
-    /// Adds a member's address; the first is asked first.
+    /// Adds a member's address. The client starts with the address that was added first.
     pub fn address(mut self, address: Address) -> Self {
         self.addresses.push(address);
         self
@@ -163,15 +163,15 @@ impl KvClientBuilder {
         self
     }
 
-    /// Pins the client to this cluster. By default, the client is pinned to the cluster that answers first.
+    /// Restricts the client to the cluster with this ID, so that it skips nodes of any other cluster. By default, the client is
+    /// restricted to the cluster that answers first.
     pub fn cluster_id(mut self, cluster_id: ClusterId) -> Self {
         self.cluster_id = Some(cluster_id);
         self
     }
 
-    /// Saves in `known` which cluster answers at the client's addresses, so that the next run of the program accepts only the
-    /// same cluster. If a cluster ID is given to [`KvClientBuilder::cluster_id`], it replaces the saved ID once that cluster
-    /// answers.
+    /// Uses `known` to remember which cluster answers at the client's addresses, so that the program's next run accepts only the
+    /// same cluster. An ID given to [`KvClientBuilder::cluster_id`] replaces the saved ID once that cluster answers.
     pub fn known_clusters(mut self, known: KnownClusters) -> Self {
         self.known_clusters = Some(known);
         self
@@ -207,15 +207,15 @@ impl KvClientBuilder {
         self
     }
 
-    /// Fails early if no address accepts connections, or if no answering node finds a quorum. This suits interactive
-    /// use, in which a prompt error is more useful than a long wait.
+    /// Makes calls fail before their timeout if no address accepts connections, or if the nodes that answer have no quorum. This
+    /// suits interactive use, where a quick error is more useful than a long wait.
     pub fn impatient(mut self) -> Self {
         self.retry_budget = Some(RetryBudget::INTERACTIVE);
         self
     }
 
-    /// Fails early if there is no quorum, like [`KvClientBuilder::impatient`]. But if no address accepts connections, it keeps
-    /// trying for five seconds, because a node may be starting.
+    /// Makes calls fail before their timeout if the cluster has no quorum, like [`KvClientBuilder::impatient`]. But if no
+    /// address accepts connections, calls keep trying for five seconds, because a node may be starting.
     pub fn impatient_without_quorum(mut self) -> Self {
         self.retry_budget = Some(RetryBudget::FOR_SCRIPTS);
         self
@@ -278,10 +278,11 @@ impl KvClient {
         self.read_until(request, Deadline::after(self.inner.timeout)).await
     }
 
-    /// Runs a read at `revision`, and ignores the request's own revision. Here, revision 0 is the state before the
-    /// first write, whereas in a request it means the newest revision.
+    /// Runs the read at `revision`, ignoring the revision in `request`. A `revision` of 0 means the state before the first
+    /// write, although 0 in a `RangeRequest` means the newest revision.
     ///
     /// # Errors
+    ///
     /// See [`ClientError`].
     pub async fn read_at(&self, request: RangeRequest, revision: Revision) -> Result<ReadReply, ClientError> {
         request.validate()?;
@@ -362,8 +363,8 @@ impl KvClient {
                         && !refused.is_outcome_unknown()
                         && (is_all || part_keys > 1) =>
                 {
-                    // If the refused delete already covered only a part of the range, halve that part. Even a part can be too
-                    // large if its values are long.
+                    // The delete was too large, so try only the first `part_keys` keys of the range. If the refused delete was
+                    // already such a part, halve `part_keys` first: even a part can be too large if its values are long.
                     if !is_all {
                         part_keys = (part_keys / 2).max(1);
                     }
@@ -440,9 +441,9 @@ impl KvClient {
         result
     }
 
-    /// Learns a revision from any member, before the client's first write. Each write carries a revision that the client saw
-    /// before it first sent the write. Once the cluster has forgotten some sessions, it needs that revision to tell a new write
-    /// from a retry.
+    /// Reads the current revision from any member, because the client needs one for its first write. Every write carries a
+    /// revision that the client saw before first sending that write. The cluster forgets old client sessions, and then needs
+    /// this revision to distinguish a new write from a retry.
     async fn learn_a_revision(&self, deadline: Deadline) -> Result<(), ClientError> {
         let read = RangeRequest { serializable: true, ..RangeRequest::get(next_key(b"")) };
         match self.read_until(read, deadline).await {
@@ -455,9 +456,9 @@ impl KvClient {
         }
     }
 
-    /// Sends a write in the session of `slot`. The cluster refuses the write if it may have forgotten that session after the
-    /// revision `since`, which the write carries. The write is then sent again with a newer `since`, unless an earlier attempt
-    /// may have taken effect.
+    /// Sends a write in the session of `slot`, with `since` set to the newest revision that the client has seen. The cluster
+    /// refuses the write if it may have forgotten the session after `since`. The write is then retried with a newer `since`,
+    /// unless an earlier attempt may have taken effect.
     async fn write_in(
         &self,
         slot: &SessionSlot<'_>,
@@ -496,8 +497,8 @@ impl KvClient {
     }
 }
 
-/// If a write was refused with `session_expired`, returns the revision up to which the cluster has forgotten sessions. The retry
-/// sends that revision as its `since`. Returns `None` for other errors, and if an earlier attempt may have been applied.
+/// Returns the `since` revision with which to retry a write that was refused with `session_expired`. That is the revision up to
+/// which the cluster has forgotten sessions. Returns `None` for other errors, and if an earlier attempt may have been applied.
 fn newer_since(error: &ClientError) -> Option<Revision> {
     match error {
         ClientError::Refused { error, outcome_unknown: None, .. } if error.code == "session_expired" => {
@@ -507,8 +508,8 @@ fn newer_since(error: &ClientError) -> Option<Revision> {
     }
 }
 
-/// A reply whose keys and values are decoded from base64 during parsing. A reply that cannot be decoded thus fails to parse, and
-/// its attempt counts as having an unknown outcome.
+/// A reply whose keys and values are decoded from base64 during deserialization. Invalid base64 is thus treated like any
+/// unparsable reply: the request's outcome counts as unknown.
 struct Decoded<T>(T);
 
 impl<'de> Deserialize<'de> for Decoded<Reply> {

@@ -11,10 +11,11 @@ use tokio::sync::OnceCell;
 use crate::error::ClientError;
 use crate::token::HttpToken;
 
-/// The result of one login, which concurrent requests share. It has no token while authentication is disabled.
+/// The token from one login, shared by concurrent requests. The cell is empty until the login succeeds, and holds `None` if the
+/// cluster has authentication disabled.
 pub(super) type Session = Arc<OnceCell<Option<HttpToken>>>;
 
-/// A user's name and password. Clones share their token, and `Debug` shows only the name.
+/// A user's name and password. Clones share the token from logging in. `Debug` shows only the name.
 #[derive(Clone)]
 pub struct Login {
     pub(super) name: String,
@@ -36,8 +37,9 @@ impl Login {
         self.lock().clone()
     }
 
-    /// Returns the session to use after a node has refused the token of `refused`. Starts a new session, unless another request
-    /// has already replaced `refused`.
+    /// Returns the login session to retry with, after a node has rejected the token of the session `refused`. If `refused` is
+    /// still the current session, replaces it with an empty one, which forces a new login. Otherwise another request has already
+    /// replaced it.
     pub(super) fn session_after(&self, refused: &Session) -> Session {
         let mut current = self.lock();
         if Arc::ptr_eq(&current, refused) {
@@ -68,8 +70,8 @@ fn token<'de, D: Deserializer<'de>>(deserializer: D) -> Result<HttpToken, D::Err
     HttpToken::new(&String::deserialize(deserializer)?).map_err(D::Error::custom)
 }
 
-/// Whether an expired login token may have caused the error. That includes `not_operator`, because a node that has no bearer
-/// token configured falls back to checking the sender's Unix user ID.
+/// Whether an expired login token may have caused `error`. This includes `not_operator`: a node without a configured bearer
+/// token falls back to checking the sender's Unix user ID, and returns that code if the check fails.
 pub(super) fn may_have_expired(error: &ClientError) -> bool {
     matches!(error.code(), "unauthenticated" | "unauthorized" | "not_operator")
         || matches!(error, ClientError::NotUnderstood { status: 401, .. })

@@ -1,6 +1,6 @@
-//! Operations on a single node. Any member forwards them to that node.
+//! Client methods that operate on one particular node. The request can go to any member, which forwards it to that node.
 //!
-//! All of them are safe to retry: the node repeats the work, or finds it done.
+//! All of these operations are safe to retry: the node repeats the work, or finds it done.
 
 use aspen_model::json::{LogFilterForm, TransferLeaderForm};
 use aspen_model::{Election, FilesCompacted, LogFilterSet, NodeId, NodeReport, SnapshotMade};
@@ -35,9 +35,10 @@ impl KvClient {
         self.operate(node_id, "compact-files", Bytes::new()).await
     }
 
-    /// Makes a node start an election. A leader that still reaches a majority stays the leader.
+    /// Makes a node start an election. If the current leader still reaches a majority, it stays the leader.
     ///
     /// # Errors
+    ///
     /// See [`ClientError`].
     pub async fn elect_node(&self, node_id: NodeId) -> Result<Election, ClientError> {
         self.operate(node_id, "elect", Bytes::new()).await

@@ -1,9 +1,10 @@
-//! Makes text from users and servers safe to show. The code that writes to a terminal or a log calls this module, so
-//! the code that builds a message need not.
+//! Makes untrusted text from users and servers safe to print, by escaping it and hiding passwords. This is done where text is
+//! written to a terminal or a log, so code that builds a message need not do it.
 //!
 //! # Invariants
+//!
 //! - Escaped text cannot move the cursor, send a command to a terminal, or reorder the text around it.
-//! - Escaping twice changes nothing more. A backslash is not escaped, so the result is for people and not for parsers.
+//! - Escaping text a second time does not change it. Backslashes are not escaped, so the result is for people and not for parsers.
 
 mod passwords;
 
@@ -14,7 +15,7 @@ pub use self::passwords::{
 /// Maximum number of characters that an error message quotes from a server's response. It is enough for any error of etcd or Aspen.
 const EXCERPT_MAX_CHARS: usize = 1_000;
 
-/// Whether it is a control character, a Unicode line break, or an override of the writing direction.
+/// Whether `character` is unsafe to print: a control character, a Unicode line break, or an override of the writing direction.
 pub fn needs_escape(character: char) -> bool {
     character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
@@ -24,13 +25,13 @@ pub fn line(text: &str) -> String {
     escape(text, &[], byte_escapes)
 }
 
-/// Like [`line()`], but line feeds and tabs stay.
+/// Like [`line()`], but leaves line feeds and tabs unescaped, and turns `\r\n` into `\n`.
 pub fn lines(text: &str) -> String {
     escape(&text.replace("\r\n", "\n"), &['\n', '\t'], byte_escapes)
 }
 
-/// Escapes the unsafe characters in JSON text, without changing its meaning. This is needed because serializers escape only the
-/// characters below U+0020.
+/// Replaces the characters in JSON text that are unsafe to print with `\u` escapes, which keeps the JSON's meaning. JSON
+/// serializers escape only the unsafe characters below U+0020.
 pub fn json(text: &str) -> String {
     escape(text, &['\n'], |character| format!("\\u{:04x}", u32::from(character)))
 }
@@ -40,7 +41,7 @@ pub fn message(text: &str) -> String {
     line(&without_passwords(text))
 }
 
-/// Prepares an error or a log record in JSON for printing, and hides the passwords in its strings.
+/// Prepares a JSON error or log record for printing: hides the passwords in its strings, and escapes unsafe characters.
 pub fn json_message(text: &str) -> String {
     let mut is_escaped = false;
     let parts = text.split(|character| {

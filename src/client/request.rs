@@ -1,7 +1,9 @@
-//! A request, and one attempt to send it to one member. [`rounds`] chooses the members.
+//! Describes a request, and makes a single attempt to send it to one member. [`rounds`] chooses the members and retries.
 //!
 //! # Invariants
-//! An attempt ends at its timeout, or at the deadline of its call. One reply has at most `REPLY_MAX_BYTES`.
+//!
+//! An attempt ends at its own timeout or at the deadline of the whole call, whichever comes first. A reply has at most
+//! `REPLY_MAX_BYTES` bytes.
 
 mod bearer;
 mod connections;
@@ -30,22 +32,23 @@ use crate::retry::Attempt;
 use crate::tls::{CONNECT_TIMEOUT_MS, Connector, refuses_certificate};
 use crate::token::HttpToken;
 
-/// For programs that use this library: the time after which a call fails if no address accepts connections. It is longer than a
-/// node takes to restart.
+/// Default time after which a call fails if no address accepts connections. It is longer than a node's restart, so that programs
+/// which use this library survive one.
 pub(super) const ABSENT_TIMEOUT_MS: u64 = 5_000;
 
 /// For interactive use: the time after which a call fails if no address accepts connections. It is longer than a node takes to start.
 const ABSENT_SHORT_TIMEOUT_MS: u64 = 750;
 
-/// For interactive use: the time after which a call fails if the nodes report that there is no quorum. A node waits longer than
-/// this before it reports that, so the call fails after one answer from each node.
+/// For interactive use: the time after which a call stops retrying if the nodes report that there is no quorum. A node waits
+/// longer than this for a quorum before it answers, so in practice each node is asked only once.
 const QUORUM_SHORT_TIMEOUT_MS: u64 = 4_000;
 
 /// Maximum number of concurrent attempts at one read if the client has only one address. More would multiply the load on a node
 /// that is merely slow.
 const READ_ATTEMPTS_COUNT: usize = 2;
 
-/// Largest reply. A full page in base64 is under 6 MiB, and its records take as much again.
+/// Maximum size of a reply body. A full page of a range read is under 6 MiB in base64, and the JSON around its entries takes as
+/// much again.
 const REPLY_MAX_BYTES: usize = 64 * 1024 * 1024;
 
 const _: () = assert!(CONNECT_TIMEOUT_MS * 2 < ABSENT_TIMEOUT_MS);
@@ -57,47 +60,50 @@ const _: () = assert!(limits::RANGE_MAX_BYTES * 4 < REPLY_MAX_BYTES);
 /// Whether a request that may have taken effect can be sent again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Repeat {
-    /// It is a read or a renewal, so it may even go to a second member while the first one has not answered.
+    /// The request is a read or a lease renewal. It may even be sent to a second member before the first one has answered.
     Concurrently,
-    /// It is idempotent, so it can be sent again once an attempt has failed.
+    /// The request is idempotent, so it can be sent again once an attempt has failed.
     Freely,
-    /// It has a session, by which the cluster recognizes a retry and applies the request only once.
+    /// The request can be sent again because it carries a session. The cluster uses the session to recognize a retry, and
+    /// applies the request only once.
     WithSession,
-    /// It must not be sent again.
+    /// The request must not be sent again if it may have taken effect.
     Never,
 }
 
 /// The path of a request, with its query.
 pub(super) type Path = Cow<'static, str>;
 
-/// One request.
+/// One HTTP request, with the options that control how it is sent and retried.
 #[derive(Clone, Debug)]
 pub(super) struct Call {
     pub(super) method: Method,
     pub(super) path: Path,
     pub(super) body: Bytes,
     pub(super) repeat: Repeat,
-    /// While a [`Repeat::Concurrently`] request has no answer, the client asks the same addresses again, until it has made this
-    /// many attempts.
+    /// While a [`Repeat::Concurrently`] request is unanswered and every address has been asked, the client asks the addresses
+    /// again. It stops doing so at this many attempts.
     pub(super) attempts_count: usize,
-    /// What the request may have done. The error reports this if the request's outcome is unknown.
+    /// The kind of change that the request makes. If the request's outcome is unknown, the error reports that this change may
+    /// have happened.
     pub(super) effect: Effect,
-    /// Whether a node of any cluster may serve the request, and not only one of the pinned cluster.
+    /// Whether a node of any cluster may serve the request. Otherwise only nodes of the client's own cluster may.
     pub(super) of_any_cluster: bool,
-    /// Whether the client looks for a ready member before it sends the request. It is set if an attempt at a failed member would
-    /// take long, or could not be retried.
+    /// Whether the client probes the members to find a ready one before it sends the request. Set this if an attempt at a failed
+    /// member would take long, or could not be retried.
     pub(super) probes_first: bool,
-    /// Whether a member without a leader must refuse it.
+    /// Whether to ask the member to refuse the request if that member has no leader.
     pub(super) needs_leader: bool,
-    /// Whether the caller reads the body of a successful answer itself.
+    /// Whether a successful response's body is returned unread, for the caller to stream.
     pub(super) is_stream: bool,
-    /// The HTTP trailer in which a streamed reply may end with its error.
+    /// The name of the HTTP trailer in which the node may report an error at the end of a streamed reply.
     pub(super) error_trailer: Option<&'static str>,
     /// An error status whose body is parsed as a normal reply, such as 503 from `/health`.
     pub(super) also_answer: Option<StatusCode>,
-    /// Set if the request goes to a route of etcd's JSON gateway. The client then translates the gateway's errors.
+    /// Set if the request goes to etcd's JSON gateway, whose errors the client then translates into Aspen's. Holds the user and
+    /// role names for the translated error.
     pub(super) gateway: Option<Subject>,
-    /// The token that logging in has returned. It is sent instead of the client's configured bearer token.
+    /// The token from the user's login. If set, it is sent instead of the client's configured bearer token.
     pub(super) user_token: Option<HttpToken>,
     pub(super) attempt_timeout: Duration,
     pub(super) deadline: Deadline,
@@ -141,7 +147,7 @@ impl Call {
 pub(super) struct RetryBudget {
     /// How long to keep retrying while no address accepts connections.
     pub(super) absent: Duration,
-    /// How long to keep retrying while no answering node finds a quorum. A node waits [`limits::REQUEST_TIMEOUT_MS`] for a
+    /// How long to keep retrying while the nodes that answer have no quorum. A node waits [`limits::REQUEST_TIMEOUT_MS`] for a
     /// quorum before it answers.
     pub(super) without_quorum: Duration,
 }
@@ -151,13 +157,14 @@ impl RetryBudget {
     pub(super) const FOR_PROGRAMS: Self =
         Self { absent: Duration::from_millis(ABSENT_TIMEOUT_MS), without_quorum: Duration::MAX };
 
-    /// For interactive use, in which a prompt error is more useful than a long wait.
+    /// The retry budget for interactive use, where a quick error is more useful than a long wait.
     pub(super) const INTERACTIVE: Self = Self {
         absent: Duration::from_millis(ABSENT_SHORT_TIMEOUT_MS),
         without_quorum: Duration::from_millis(QUORUM_SHORT_TIMEOUT_MS),
     };
 
-    /// For scripts, which may have started the node a moment ago.
+    /// The retry budget for scripts. Calls fail quickly without a quorum, but wait longer for a node to accept connections,
+    /// because a script may have just started that node.
     pub(super) const FOR_SCRIPTS: Self = Self { absent: Self::FOR_PROGRAMS.absent, ..Self::INTERACTIVE };
 }
 
@@ -227,7 +234,7 @@ impl Http {
         self.cluster.id()
     }
 
-    /// Sends the request once, and calls `on_data` for each chunk of the response.
+    /// Makes one attempt to send the request to `address`, and calls `on_data` for each chunk of the response body.
     async fn attempt(&self, pool: &Pool, call: &Call, address: &Address, on_data: impl Fn()) -> Attempt {
         let mut request = self.request(call, address);
         let connection = capture_connection(&mut request);
@@ -273,7 +280,8 @@ impl Http {
     }
 }
 
-/// The outcome of an attempt that failed before the response's headers arrived.
+/// Classifies an error that occurred before the response headers arrived: either the request was never sent, or it may have been
+/// sent and got no answer.
 fn failure(error: &hyper_util::client::legacy::Error) -> Attempt {
     let reason = with_causes(error);
     if refuses_certificate(error) {
@@ -294,8 +302,8 @@ async fn read_body(
 ) -> Result<Attempt, Attempt> {
     let status = response.status();
     if let Some(mismatch) = mismatch.filter(|_| status.is_success()) {
-        // A node of the wrong cluster has answered with success. That status already shows that it ran the request, so the body
-        // is not needed.
+        // A node of the wrong cluster has answered with success. The status alone shows that this node ran the request, so skip
+        // reading the body.
         return Ok(Attempt::OtherCluster { mismatch, status, body: Bytes::new() });
     }
     let body = Limited::new(
@@ -313,7 +321,7 @@ async fn read_body(
     })
 }
 
-/// An error with what caused it, in one line.
+/// Formats an error and its chain of causes on one line, separated by colons.
 pub(super) fn with_causes(error: &dyn std::error::Error) -> String {
     let causes = std::iter::successors(error.source(), |error| error.source());
     causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))

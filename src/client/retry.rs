@@ -1,4 +1,4 @@
-//! The outcome of one attempt, and what to do next.
+//! Classifies the outcome of one attempt to send a request, and decides whether to retry.
 //!
 //! For a write, the main question is whether it may have taken effect. A write has certainly not taken effect if no node
 //! received it, or if the node that answered says so. In every other case, it may have.
@@ -15,7 +15,7 @@ use crate::codes::{NO_QUORUM, REMOVED, UNCERTAIN, is_retryable};
 use crate::error::ClusterMismatch;
 use crate::unix_socket::is_denial;
 
-/// Error codes that allow a retry, but at another node: the same node would keep returning them.
+/// Error codes that a node would keep returning, so the request is worth retrying only at another node.
 const LASTING: [&str; 5] = ["not_initialized", "disk_stalled", "member_refused", REMOVED, OTHER_CLUSTER];
 
 /// The outcome of one attempt.
@@ -24,7 +24,7 @@ pub(super) enum Attempt {
     Answered { status: StatusCode, body: Bytes },
     /// A node of another cluster answered.
     OtherCluster { mismatch: ClusterMismatch, status: StatusCode, body: Bytes },
-    /// A node has begun to send the stream that was asked for.
+    /// A node has accepted a streaming request. Holds the unread response body.
     Opened(Incoming),
     /// No node received the request.
     NotSent { reason: String },
@@ -33,7 +33,7 @@ pub(super) enum Attempt {
 }
 
 impl Attempt {
-    /// The HTTP status of a complete answer that did not come from another cluster.
+    /// Returns the response's HTTP status if the attempt is `Answered`, and `None` for any other outcome.
     pub(super) fn status(&self) -> Option<StatusCode> {
         if let Self::Answered { status, .. } = self { Some(*status) } else { None }
     }
@@ -54,16 +54,17 @@ pub(super) enum RetryDecision<R> {
     Again(Again),
 }
 
-/// How likely a retry at the same node is to succeed, in ascending order.
+/// How likely a retry at the same node is to succeed. The variants are ordered from least to most likely.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum RetryOutlook {
-    /// Waiting does not help, for example if the cluster is not bootstrapped, the node was removed, or the socket
-    /// denies this user.
+    /// A retry will not help. For example, the cluster is not bootstrapped, the node was removed, or this user may not use the
+    /// node's Unix socket.
     #[default]
     None,
-    /// The address accepts no connections, or the node has already waited out its own timeout.
+    /// A retry is unlikely to help: the address accepts no connections, or the node has already waited for its full timeout
+    /// without success.
     Little,
-    /// The cause may be gone with the next attempt.
+    /// The failure may be transient, so the next attempt may succeed.
     Fair,
 }
 
@@ -103,7 +104,7 @@ impl Again {
             if is_retryable(&error.code) && !["not_initialized", REMOVED].contains(&error.code.as_str()))
     }
 
-    /// Whether it was another cluster that answered.
+    /// Whether the attempt failed because it reached a node of a different cluster.
     pub(super) fn is_from_other_cluster(&self) -> bool {
         matches!(self.error, Some(ClientError::OtherCluster { .. }))
     }
@@ -137,7 +138,8 @@ pub(super) fn judge<R: DeserializeOwned>(
     }
     match refusal {
         Ok(form) => judge_refusal(address, form.error),
-        // The error probably comes from a proxy, which may have passed the request on to a node.
+        // A 5xx response that is not in Aspen's error format probably comes from a proxy. The proxy may have passed the request
+        // on to a node, so the outcome is unknown.
         Err(_) if status.is_server_error() => {
             let reason = "the body is not an Aspen error".to_owned();
             let error = Some(not_understood(address, status, reason.clone()));
@@ -165,8 +167,8 @@ pub(super) fn judge_stream(
     }
 }
 
-/// Decides what follows an attempt at `/readyz`. The attempt counts as a success if the node belongs to a cluster, even if it is
-/// not ready.
+/// Decides whether a response from `/readyz` shows that the node belongs to a cluster, ready or not. If so, the attempt succeeds
+/// with the node's address. Otherwise it may be retried.
 pub(super) fn judge_membership(
     _: Option<StatusCode>,
     address: &Address,
@@ -186,9 +188,9 @@ pub(super) fn judge_membership(
     })
 }
 
-/// Decides what follows a response from a cluster other than the client's. The attempt always counts as failed. The response is
-/// read only to learn whether that cluster ran the request, which can happen if the client sent it before knowing its own
-/// cluster's ID.
+/// Handles a response from a node of the wrong cluster. The attempt always counts as failed, and may be retried. The response is
+/// inspected only to learn whether the wrong cluster may have run the request. That can happen if the client sent the request
+/// before it knew its own cluster's ID.
 fn judge_other_cluster<R>(
     address: &Address,
     mismatch: ClusterMismatch,

@@ -1,12 +1,13 @@
-//! The sessions of concurrent writes.
+//! A pool of client sessions, which make writes safe to retry.
 //!
-//! The cluster applies each (session, sequence) once, provided that a session has at most one write in flight. So every
-//! write in flight takes a slot with a session of its own. Once the write's outcome is known, the session serves
-//! another write, with the next sequence number. If the outcome is unknown, or the call was cancelled, the session is
-//! discarded, because the write may still arrive.
+//! Each write carries a session ID and a sequence number. The cluster applies each such pair only once, provided that a session
+//! has at most one write in flight. So every write in flight takes a slot with a session of its own. Once the write's outcome is
+//! known, the session is reused for another write, with the next sequence number. If the outcome is unknown, or the call was
+//! cancelled, the session is discarded, because the write may still arrive.
 //!
 //! # Invariants
-//! At most `SESSION_SLOTS_MAX_COUNT` slots are taken at a time. Further writes wait for one.
+//!
+//! At most `SESSION_SLOTS_MAX_COUNT` slots are taken at a time. Further writes wait for a free slot.
 
 use std::sync::Mutex;
 

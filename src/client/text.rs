@@ -1,9 +1,10 @@
-//! Reads text in the forms in which editors, mail programs and Windows save it.
+//! Decodes and cleans up text files as editors, mail programs and Windows save them, for example in UTF-16 or with a byte order mark.
 //!
-//! Every text file from an operator is read through this module. The result is the same as for plain UTF-8, or an error
-//! that names the cause. Keys and values of the store are bytes, and must never pass through it.
+//! Every text file from an operator is read through this module. The result is the same as for plain UTF-8, or an error that
+//! names the cause. Keys and values of the store are bytes, and must never pass through this module.
 //!
 //! # Invariants
+//!
 //! No error quotes the text, which may be a secret.
 
 use std::borrow::Cow;
@@ -16,23 +17,23 @@ use serde::de::{DeserializeOwned, Error as _};
 #[cfg(test)]
 mod tests;
 
-/// Pairs of quotes that people put around a secret, or that a word processor makes of them.
+/// The opening and closing quotes that may surround a pasted secret, including the curly quotes of word processors.
 const QUOTES: [(char, char); 5] = [('"', '"'), ('\'', '\''), ('`', '`'), ('“', '”'), ('‘', '’')];
 
-/// Why bytes are not text.
+/// Why bytes cannot be decoded as text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum EncodingError {
-    /// They are in a legacy encoding, or binary.
+    /// The bytes are not valid UTF-8. They may be in a legacy encoding such as Latin-1, or be binary data.
     #[error("line {line} is not valid UTF-8, and may be Latin-1; save it as UTF-8")]
     NotUtf8 {
         /// The number of the first line that is not valid UTF-8, counted from 1.
         line: usize,
     },
-    /// They begin as UTF-16, and are truncated or continue in another encoding.
+    /// The bytes begin as UTF-16, but are truncated or continue in another encoding.
     #[error("it begins as UTF-16, but is not valid UTF-16; save it as UTF-8")]
     NotUtf16,
-    /// They are UTF-32.
+    /// The bytes are UTF-32, which is not supported.
     #[error("it is encoded as UTF-32; save it as UTF-8")]
     Utf32,
 }
@@ -69,13 +70,15 @@ fn validate(bytes: &[u8]) -> Result<&str, EncodingError> {
     })
 }
 
-/// Removes a byte order mark and converts UTF-16. Other bytes are neither copied nor validated.
+/// Converts UTF-16 to UTF-8, and removes any byte order mark. Input that is neither UTF-16 nor UTF-32 is borrowed, without a
+/// check that it is valid UTF-8.
 ///
 /// # Errors
+///
 /// The bytes are UTF-32, or invalid UTF-16.
 pub fn to_utf8(bytes: &[u8]) -> Result<Cow<'_, [u8]>, EncodingError> {
-    // Without a byte order mark, the zero bytes of a leading ASCII character show the encoding. UTF-8 text has no zero
-    // bytes.
+    // If there is no byte order mark, detect the encoding from the zero bytes that pad a leading ASCII character in UTF-16 and
+    // UTF-32. UTF-8 text has no zero bytes.
     match bytes {
         [0xef, 0xbb, 0xbf, rest @ ..] => Ok(rest.into()),
         [0xff, 0xfe, 0, 0, ..]
@@ -137,14 +140,15 @@ fn unquoted(text: &str) -> Option<&str> {
     QUOTES.iter().find_map(|&(open, close)| text.strip_prefix(open)?.strip_suffix(close))
 }
 
-/// Normalizes a key or a ticket in hex or base32 to the form in which Aspen printed it. Converts it to lower case, and removes
-/// comments, line breaks, spaces and quotes.
+/// Cleans up a pasted cryptographic key or join ticket in hex or base32, so that it reads as Aspen printed it. Removes comment
+/// lines, line breaks, spaces and surrounding quotes, and converts it to lower case.
 pub fn encoded_word(text: &str) -> String {
     let word: String = content_lines(text).flat_map(str::chars).filter(|c| !is_blank(*c)).collect();
     unquoted(&word).unwrap_or(&word).to_ascii_lowercase()
 }
 
-/// Describes the first non-ASCII character that is invisible or resembles an ASCII one, and says what to do about it.
+/// Finds the first non-ASCII character in `text` that is invisible or looks like an ASCII character. Returns a message that
+/// names the character and says how to fix it.
 pub fn lookalike(text: &str) -> Option<String> {
     text.chars().find_map(describe_lookalike)
 }
@@ -168,7 +172,8 @@ fn describe_lookalike(c: char) -> Option<String> {
 /// # Errors
 /// The parser's error, as [`explain_json`] returns it.
 pub fn from_json<T: DeserializeOwned>(bytes: &[u8]) -> serde_json::Result<T> {
-    // Bytes that cannot be converted go to the parser unchanged, because its error includes a position.
+    // If the bytes cannot be converted to UTF-8, parse them unchanged. The JSON parser then fails with an error that includes
+    // the position.
     let json = to_utf8(bytes).unwrap_or(Cow::Borrowed(bytes));
     serde_json::from_slice(&json).map_err(|error| explain_json(&json, error))
 }
@@ -180,7 +185,7 @@ pub fn explain_json(json: &[u8], error: serde_json::Error) -> serde_json::Error 
     }
     let cause = match to_utf8(json).and_then(|_| validate(json)) {
         Err(encoding) => Some(encoding.to_string()),
-        // The parser counts bytes from 1.
+        // Look at the character where the parser stopped. The error's line and column start at 1, and the column counts bytes.
         Ok(text) => (text.split('\n').nth(error.line().saturating_sub(1)))
             .and_then(|line| line.get(error.column().checked_sub(1)?..)?.chars().next())
             .and_then(describe_lookalike)

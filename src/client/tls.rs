@@ -30,13 +30,13 @@ pub use self::ca_file::CaFile;
 use self::pinned::PinnedCertificate;
 use crate::{Address, text};
 
-/// Largest PEM file: fifty times the bundle of all public CAs.
+/// Maximum size of a PEM file. It is about fifty times the size of the bundle of all public CA certificates.
 const PEM_FILE_MAX_BYTES: u64 = 16 * 1024 * 1024;
 
-/// Time to connect to one address. After that, the next address is more likely to answer.
+/// Timeout for connecting to one address. After this long, trying the next address is more promising than waiting.
 pub(crate) const CONNECT_TIMEOUT_MS: u64 = 2_000;
 
-/// The cryptography provider for TLS, which the node's client port and this client share.
+/// Returns the TLS cryptography provider. Both this client and the node's client port use it.
 pub fn provider() -> Arc<CryptoProvider> {
     #[allow(deprecated, reason = "ring lacks post-quantum algorithms, but iroh uses it too")]
     let provider = ring::default_provider();
@@ -50,11 +50,11 @@ pub fn provider() -> Arc<CryptoProvider> {
 pub struct TlsFiles {
     /// The file of the CAs that sign the nodes' certificates. Without it, the system's CAs are trusted.
     pub authorities: Option<PathBuf>,
-    /// The client's certificate and its key, for nodes that ask for one.
+    /// The paths of the client's certificate and private key, for nodes that require a client certificate.
     pub identity: Option<(PathBuf, PathBuf)>,
 }
 
-/// A file for TLS that cannot be used.
+/// The error for a certificate, key or CA file that cannot be used for TLS.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{} cannot be used for TLS: {reason}", path.display())]
 pub struct TlsFileError {
@@ -87,29 +87,31 @@ impl TlsFileError {
         Self::new(path, format!("its certificate number {} is truncated or malformed", before + 1))
     }
 
-    /// The error for a file that lacks the `expected` item in PEM format. It omits the PEM parser's message, which may quote a
-    /// line of a secret.
+    /// The error for a file that lacks the `expected` item in PEM format. The PEM parser's own message is left out, because it
+    /// may quote a line of a secret.
     fn of_pem(path: &Path, expected: &str) -> Self {
         Self::new(path, format!("it contains no {expected} in PEM format"))
     }
 }
 
-/// Reads a PEM file, and trims each line. Without that, the PEM parser would silently skip a section whose first line is
-/// indented or has a byte order mark. Text between the sections may be in any encoding.
+/// Reads a PEM file, removes byte order marks, and trims each line. Otherwise the PEM parser would silently skip a section whose
+/// `BEGIN` line is indented or starts with a byte order mark. Text between the sections may be in any encoding.
 fn read_pem(path: &Path) -> Result<Vec<u8>, TlsFileError> {
     let bytes = text::read_bytes(path, PEM_FILE_MAX_BYTES).map_err(|error| TlsFileError::new(path, error))?;
     let bytes = text::to_utf8(&bytes).map_err(|error| TlsFileError::new(path, error))?;
-    // Split an `END` line from a `BEGIN` line that directly follows it. `cat` joins them like that if a file has no final line break.
+    // Insert a line break where a `BEGIN` line directly follows an `END` line. That happens when `cat` joins PEM files that lack
+    // a final line break.
     let saved = String::from_utf8_lossy(&bytes)
         .replace('\u{feff}', "")
         .replace("----------BEGIN ", "-----\n-----BEGIN ");
     Ok(text::lines(&saved).flat_map(|line| line.bytes().chain([b'\n'])).collect())
 }
 
-/// Reads at least one certificate.
+/// Reads all certificates from a PEM file. The result is never empty.
 ///
 /// # Errors
-/// If the file cannot be read or holds none.
+///
+/// If the file cannot be read, has a malformed certificate, or has no certificate.
 pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsFileError> {
     let mut all = Vec::new();
     for certificate in CertificateDer::pem_slice_iter(&read_pem(path)?) {
@@ -127,10 +129,13 @@ pub fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsFileError> {
         .map_err(|_| TlsFileError::of_pem(path, "unencrypted private key"))
 }
 
-/// Pairs a chain from [`read_certificates`] with its key. Unlike rustls, it accepts X.509 version 1 and any extension.
+/// Combines a certificate chain from [`read_certificates`] and its private key into a TLS identity. Unlike rustls's own check,
+/// this accepts X.509 version 1 and any extension.
 ///
 /// # Errors
-/// If they do not match, or one is malformed. [`TlsFileError::of_pair`] names the file.
+///
+/// If the key does not match the certificate, or either is malformed. [`TlsFileError::of_pair`] turns the error into one that
+/// names the faulty file.
 pub fn identity(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
@@ -151,8 +156,8 @@ pub fn read_authorities(path: &Path) -> Result<RootCertStore, TlsFileError> {
     Ok(authorities)
 }
 
-/// Whether the error shows that a node refused the client's certificate. With TLS 1.3, the client learns this only after it has
-/// sent its request, but the node has not read that request.
+/// Whether the error shows that a node refused the client's certificate. If so, the node has not read the request, although with
+/// TLS 1.3 the client may already have sent it.
 pub(crate) fn refuses_certificate(error: &(dyn Error + 'static)) -> bool {
     use AlertDescription::{
         BadCertificate, CertificateExpired, CertificateRequired, CertificateUnknown, DecryptError, UnknownCA,
@@ -176,14 +181,16 @@ pub(crate) fn refuses_certificate(error: &(dyn Error + 'static)) -> bool {
     )
 }
 
-/// Opens connections.
+/// Opens TCP connections to nodes, with TLS for `https://` addresses.
 #[derive(Clone, Debug)]
 pub struct Connector(pub HttpsConnector<HttpConnector>);
 
 impl Connector {
-    /// Reads the files. The system's CAs are read only if one of the addresses needs them.
+    /// Creates a connector from the PEM files in `files`. If `files` has no CA file, loads the system's CAs, but only if one of
+    /// `addresses` uses TLS.
     ///
     /// # Errors
+    ///
     /// If a file cannot be used.
     pub fn new(files: &TlsFiles, addresses: &[Address]) -> Result<Self, TlsFileError> {
         Self::with(Self::ca_verifier(files, addresses)?, files, Vec::new())
@@ -246,9 +253,10 @@ impl Connector {
         Ok(Self((tcp, config).into()))
     }
 
-    /// Opens one connection. The caller limits the time of the handshake.
+    /// Opens one connection to `address`. The TLS handshake has no timeout, so the caller must apply one.
     ///
     /// # Errors
+    ///
     /// The TCP connection or the TLS handshake failed.
     pub async fn open(
         &self,

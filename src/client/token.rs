@@ -1,7 +1,7 @@
-//! The bearer token of the HTTP API, as the node checks it and as clients send it.
+//! The bearer token that clients send to the HTTP API and that nodes check.
 //!
-//! The token is read from a file, never from a command line or an environment variable. Its `Debug` output hides it, so
-//! that it stays out of logs, and tokens are compared in constant time.
+//! The token is read from a file, never from a command line or an environment variable. `Debug` output hides the token, so that
+//! it stays out of logs. Tokens are compared in constant time.
 
 use std::fmt;
 use std::io;
@@ -14,10 +14,10 @@ use crate::text;
 /// Shortest bearer token. Shorter ones can be guessed.
 pub const HTTP_TOKEN_MIN_BYTES: usize = 16;
 
-/// Longest bearer token. It leaves space for the other headers of a request.
+/// Maximum length of a bearer token. The limit leaves space for a request's other headers.
 pub const HTTP_TOKEN_MAX_BYTES: usize = 1024;
 
-/// Largest token file. It leaves ample space for comments.
+/// Maximum size of a token file. The limit leaves ample space for comments.
 const TOKEN_FILE_MAX_BYTES: u64 = 1024 * 1024;
 
 /// A secret that grants access to the HTTP API.
@@ -54,9 +54,10 @@ pub enum HttpTokenError {
 }
 
 impl HttpToken {
-    /// Validates a token, and removes the white space around it.
+    /// Creates a token from `token`, after trimming the white space around it and validating its length and characters.
     ///
     /// # Errors
+    ///
     /// [`HttpTokenError::Length`] and [`HttpTokenError::Character`].
     pub fn new(token: &str) -> Result<Self, HttpTokenError> {
         let token = token.trim();
@@ -80,8 +81,8 @@ impl HttpToken {
         let first = text::lines(&saved).next().unwrap_or_default();
         match text::content_lines(&saved).next().map(Self::new) {
             Some(Ok(token)) => Ok(token),
-            // The first line that is not a comment is no valid token. It may be a note below a token that begins with `#`, so
-            // try the file's first line.
+            // The first non-comment line is not a valid token. The real token may begin with `#` and so look like a comment,
+            // with a note below it. So try the file's very first line.
             Some(Err(error)) => Self::new(first).map_err(|_| error),
             None if first.is_empty() => Self::new(first),
             None => Self::new(first).map_err(|_| unreadable(io::Error::other("it has only comments"))),

@@ -6,18 +6,21 @@ use super::request::Repeat;
 use super::{ClientError, KvClient, to_json};
 
 impl KvClient {
-    /// Makes all members measure their load for a while, by client and by prefix. It needs no quorum.
+    /// Makes all members measure their load for the duration in `form`, broken down by client and by key prefix. This works
+    /// without a quorum.
     ///
     /// # Errors
-    /// See [`ClientError`]. It needs the permission to read the prefix.
+    ///
+    /// See [`ClientError`]. The caller needs read permission on the prefix in `form`.
     pub async fn top(&self, form: &TopForm) -> Result<TopReplyForm, ClientError> {
         self.send(self.slow_call("/top", to_json(form), Repeat::Freely)).await
     }
 
-    /// The sizes of the keys of a prefix and of their history. The node reads all of them.
+    /// Returns how much space the keys under a prefix and their history take. The node reads all of those keys to compute this.
     ///
     /// # Errors
-    /// See [`ClientError`]. It needs the permission to read the prefix.
+    ///
+    /// See [`ClientError`]. The caller needs read permission on the prefix in `form`.
     pub async fn du(&self, form: &DuForm) -> Result<DuReplyForm, ClientError> {
         self.send(self.slow_call("/du", to_json(form), Repeat::Freely)).await
     }

@@ -16,7 +16,8 @@ use crate::gateway::Subject;
 use crate::request::{Call, Deadline, Repeat};
 use crate::token::HttpToken;
 
-/// The fields of all replies about users and roles, in one type. etcd's JSON gateway omits fields that are empty.
+/// One type for parsing any reply about users and roles. All fields have defaults, because each reply uses only some, and etcd's
+/// JSON gateway omits empty ones.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Listed {
@@ -72,9 +73,10 @@ impl KvClient {
         self.change_auth("enable", Subject::default(), json!({})).await
     }
 
-    /// Lets clients use all keys without logging in.
+    /// Disables authentication, so that clients can use all keys without logging in.
     ///
     /// # Errors
+    ///
     /// See [`ClientError`].
     pub async fn disable_auth(&self) -> Result<(), ClientError> {
         self.change_auth("disable", Subject::default(), json!({})).await

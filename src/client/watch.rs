@@ -1,6 +1,6 @@
-//! Watches, which stream the changes of keys from any member.
+//! Watches, which stream changes to keys. Any member can serve a watch.
 //!
-//! If its member fails, a watch resumes at another member, after the last revision that it returned. So it misses no
+//! If that member fails, the watch resumes at another member, after the last revision that it returned. So a watch misses no
 //! change and returns none twice.
 
 use std::collections::VecDeque;
@@ -21,7 +21,8 @@ use super::{Address, ClientError, KvClient};
 /// Time without data after which the watch moves to another member. A member sends something at least every 5 s.
 const UNRESPONSIVE_AFTER_MS: u64 = 10_000;
 
-/// Time after which the cluster is reported as lost if no member has resumed an interrupted watch. An election takes less time.
+/// Time that an interrupted watch tries to reconnect before it calls the `on_lost` callback of `next_reporting`. It is longer
+/// than an election, so that an election alone is not reported.
 const RESUME_MAX_MS: u64 = 4_000;
 
 /// The field prefixes in the lines of a server-sent event.
@@ -29,7 +30,7 @@ const ID: &[u8] = b"id:";
 const DATA: &[u8] = b"data:";
 const KIND: &[u8] = b"event:";
 
-/// All changes of one revision.
+/// The changes that one revision made to the watched keys.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Changes {
     /// The revision.
@@ -38,13 +39,13 @@ pub struct Changes {
     pub events: Vec<Event>,
 }
 
-/// A watch.
+/// A stream of changes to a key or a prefix, which reconnects to another member if its member fails.
 pub struct Watch {
     client: KvClient,
     /// The path and query of the watch request, without the start revision.
     path: String,
-    /// The revision up to which all changes were returned. A watch without a start revision has none until its first
-    /// message.
+    /// The revision up to which all changes have been returned to the caller. For a watch without a start revision, it is `None`
+    /// until the first message arrives.
     seen: Option<Revision>,
     has_begun: bool,
     body: Option<(Address, Incoming)>,
@@ -55,23 +56,25 @@ pub struct Watch {
     ready: VecDeque<Message>,
 }
 
-/// One message of a member.
+/// A parsed message from the member that serves the watch.
 enum Message {
     Seen(Revision),
     Changes(Changes),
     Error(Box<ErrorForm>),
-    /// Changes that cannot be decoded. Skipping them would leave a gap.
+    /// An event whose changes cannot be decoded. It causes an error, because skipping it would lose changes silently.
     Invalid,
 }
 
 impl KvClient {
-    /// Watches a key or all keys with a prefix, from a revision on or from the next change.
+    /// Creates a watch on one key, on a prefix, or on all keys. The watch starts at the revision `from`, or at the next change
+    /// if `from` is `None`.
     ///
     /// # Errors
-    /// [`ClientError::Form`] for other ranges.
+    ///
+    /// [`ClientError::Form`] for any other kind of range.
     pub fn watch(&self, range: &KeyRange, from: Option<Revision>) -> Result<Watch, ClientError> {
         let mut path = "/watch?encoding=base64".to_owned();
-        // These three characters of base64 have a special meaning in a query.
+        // Percent-encode `+`, `/` and `=`, which base64 uses and which have a special meaning in a URL query.
         let key = BASE64.encode(&range.key).replace('+', "%2B").replace('/', "%2F").replace('=', "%3D");
         if range.is_key() {
             path += &format!("&key={key}");
@@ -120,11 +123,13 @@ impl Watch {
         self.ready.clear();
     }
 
-    /// The next changes. It waits for them as long as it takes, and can be dropped at any time.
+    /// Waits for the next revision that changes a watched key, and returns its changes. The wait has no time limit, and the
+    /// future can be dropped at any time.
     ///
     /// # Errors
-    /// Fails if changes that it has not returned are compacted, or if no member with a leader answers within the
-    /// client's timeout. After an outage, another call resumes without a gap.
+    ///
+    /// Fails if compaction has removed changes that the watch has not yet returned, or if no member with a leader answers within
+    /// the client's timeout. After an outage, another call resumes without missing a change.
     pub async fn next(&mut self) -> Result<Changes, ClientError> {
         self.next_reporting(|| {}).await
     }
@@ -210,14 +215,14 @@ impl Watch {
             path += &format!("&from={}", seen.next());
         }
         let call = self.client.call(Method::GET, path, Bytes::new(), Repeat::Concurrently);
-        // If the client has only one address, a new watch does not require a leader. That member can still send the history that
-        // it has.
+        // Ask the member to refuse the watch if it has no leader, except for a new watch on a client with only one address. Even
+        // without a leader, that one member can send the history that it has.
         let needs_leader = self.has_begun || self.client.inner.http.has_several_addresses();
         self.client.inner.http.open(&Call { needs_leader, ..call }).await
     }
 }
 
-/// The messages in one event of a stream.
+/// Parses one server-sent event of the watch stream into messages.
 fn parse(event: &[u8]) -> Vec<Message> {
     let mut messages = Vec::new();
     let mut id = None;

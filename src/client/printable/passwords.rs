@@ -1,14 +1,14 @@
 //! Hides the password in `scheme://user:password@host` and in `user:password@host:port`.
 //!
-//! This module uses no URL parser, because error messages quote the very addresses that a parser has refused.
+//! This module uses no URL parser, because error messages often quote addresses that a parser has rejected.
 //!
 //! Within a message, a password with spaces or commas cannot be distinguished from the surrounding text. So code that prints a
 //! message about an input value passes both the message and the value to [`without_passwords_of`].
 
 use std::ops::Range;
 
-/// Maximum number of colons in one address that are examined as the start of a password. The limit keeps the search linear. A
-/// list of 16 IPv6 addresses has 128 colons.
+/// Maximum number of colons examined when searching an address for the start of its password. The limit keeps the search time
+/// linear. It is generous: a list of 16 IPv6 addresses has 128 colons.
 const COLONS_MAX_COUNT: usize = 256;
 
 const SCHEMES: [&str; 4] = ["http", "https", "s3", "unix"];
@@ -20,13 +20,14 @@ pub fn without_passwords(message: &str) -> String {
     words.map(|word| hide(word, password_in_word(word).or_else(|| truncated_password(word)))).collect()
 }
 
-/// Hides the passwords in a value that was given as an address, or as a list of addresses. In doubt, it hides too much.
+/// Replaces the passwords in `address` with `***`. The input is known to be an address or a list of addresses, so ambiguous text
+/// is hidden too.
 pub fn address_without_password(address: &str) -> String {
     urls(address).map(|url| hide(url, password(url))).collect()
 }
 
-/// Hides in `message` the passwords that occur in `given`, an address or a list of addresses. This works even if the message
-/// quotes `given` escaped or only in part.
+/// Finds the passwords in `given`, which is an address or a list of addresses, and hides them in `message`. This works even if
+/// `message` quotes `given` in escaped form or only in part.
 pub fn without_passwords_of(message: &str, given: &str) -> String {
     let mut message = message.to_owned();
     for url in urls(given) {
@@ -99,8 +100,8 @@ fn hide(text: &str, password: Option<Range<usize>>) -> String {
     password.map_or_else(|| text.to_owned(), |at| format!("{}***{}", &text[..at.start], &text[at.end..]))
 }
 
-/// Finds the password in one word of a message, if the word looks like an address. It does if a port follows its `@`, or if it
-/// is a URL whose `@` is not in the path.
+/// Returns the byte range of the password in `word`, if the word looks like an address. A word looks like an address if a port
+/// follows its `@`, or if it is a URL whose `@` comes before the path.
 fn password_in_word(word: &str) -> Option<Range<usize>> {
     let found = password(word)?;
     let has_port = word[found.end..].split(':').skip(1).any(|rest| after_port(rest).is_some());
@@ -125,7 +126,8 @@ fn is_hiqlite_ticket(text: &str) -> bool {
         .is_some_and(|(before, rest)| !before.contains("://") && rest.matches('@').count() > 1)
 }
 
-/// Whether the colon between `before` and `after` can begin a password: it is not part of a scheme or an IPv6 address.
+/// Whether the colon between `before` and `after` can separate a user name from a password. It cannot if it belongs to a URL
+/// scheme or an IPv6 address, or if `after` is empty.
 fn separates_credentials(before: &str, after: &str) -> bool {
     let is_of_ipv6 = |character: char| character.is_ascii_hexdigit() || character == ':';
     let is_in_ipv6 = before.trim_end_matches(is_of_ipv6).ends_with('[')
@@ -136,7 +138,8 @@ fn separates_credentials(before: &str, after: &str) -> bool {
     !(after.is_empty() || is_scheme || is_in_ipv6)
 }
 
-/// Finds the password at the end of a quoted URL that has lost its `@`, because it was shortened or split at a comma.
+/// Returns the byte range of the password in a quoted URL that was cut off before its `@`, such as `"http://user:pass"`. That
+/// happens when a URL is shortened, or split at a comma.
 fn truncated_password(word: &str) -> Option<Range<usize>> {
     let authority = word.find("://")? + "://".len();
     let end = authority + word[authority..].find(['\'', '"', '\\'])?;

@@ -22,7 +22,7 @@ const IDLE_TIMEOUT_MS: u64 = 5_000;
 
 const _: () = assert!(IDLE_TIMEOUT_MS < limits::HTTP_HEADER_TIMEOUT_MS);
 
-/// Clones of a pool share its connections.
+/// An HTTP client with its own connection pool. Clones share the connections.
 pub(super) type Pool = legacy::Client<AnyConnector, Full<Bytes>>;
 
 #[derive(Debug)]

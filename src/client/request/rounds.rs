@@ -38,33 +38,34 @@ const BACKOFF_MAX_MS: u64 = 1_000;
 /// Time without an answer after which a read or a renewal also goes to the next member.
 const NEXT_MEMBER_AFTER_MS: u64 = 1_000;
 
-/// Timeout for finding a ready member. It is enough to skip two unresponsive members, or to wait for an election.
+/// Timeout for probing the members to find one that is ready to serve a request. It is long enough to skip two unresponsive
+/// members, or to wait for an election.
 const PROBE_TIMEOUT_MS: u64 = 3_500;
 
-/// Pause between two rounds of probes. It is short compared with an election.
+/// Pause before the members are probed again when none of them was ready. It is short compared with an election.
 const PROBE_PAUSE_MS: u64 = 200;
 
-/// Turns an attempt into the caller's result, as [`crate::retry::judge`] does.
+/// A function that decides what follows an attempt: return a result, fail, or retry. [`crate::retry::judge`] is one.
 type Judge<R> = fn(Option<StatusCode>, &Address, Attempt) -> RetryDecision<R>;
 
-/// The progress of a call: the addresses it tried, and their last errors.
+/// What a call's attempts have found so far: the addresses tried, and the latest errors.
 #[derive(Default)]
 struct Progress {
     tried: Vec<Address>,
     /// Whether any attempt reached a node, or a proxy in front of one.
     has_reached_node: bool,
-    /// How likely a retry is to succeed, judged by the most promising attempt of the latest round.
+    /// How likely a retry is to succeed, judged by the most promising attempt in the latest pass over the addresses.
     outlook: RetryOutlook,
     unsure: bool,
     was_token_refused: bool,
     last_refusal: Option<ClientError>,
     /// Whether a member of the client's cluster has said that it cannot serve now.
     has_member_answered: bool,
-    /// The last refusal by a node of another cluster. If that cluster is related to the client's by a disaster recovery, the
-    /// refusal explains the outage, so later refusals do not replace it.
+    /// The last error caused by reaching a node of another cluster. If a disaster recovery links that cluster to the client's,
+    /// this error explains the outage, so later ones do not replace it.
     last_mismatch: Option<ClientError>,
     last_reason: String,
-    /// The failure at the last address where nothing answered.
+    /// The address and failure reason of the last attempt that got no answer from a node.
     last_unanswered: Option<String>,
 }
 
@@ -80,7 +81,8 @@ impl Progress {
         match again.error {
             Some(ClientError::OtherCluster { .. }) if self.has_met_recovery() => {}
             Some(error @ ClientError::OtherCluster { .. }) => self.last_mismatch = Some(error),
-            // Keep the earlier refusal if this one may come from a removed or wiped member, which no longer knows the cluster's state.
+            // Keep the earlier error if the new one may come from a member that was removed or has lost its data. Such a member
+            // no longer knows the cluster's state.
             Some(error)
                 if (error.code() == REMOVED || !error.is_unavailable()) && self.last_refusal.is_some() => {}
             Some(error) => self.last_refusal = Some(error),
@@ -93,7 +95,8 @@ impl Progress {
         self.last_mismatch.as_ref().is_some_and(ClientError::is_after_recovery)
     }
 
-    /// Returns the pause before the next round, which is at most `pause`. Returns `None` if the call should give up instead.
+    /// Returns how long to wait before trying all addresses again, at most `pause`. Returns `None` if the call should give up,
+    /// because its retry budget or its deadline leaves no time.
     fn pause(&self, call: &Call, retry_budget: &RetryBudget, pause: Duration) -> Option<Duration> {
         let retry_budget = match self.outlook {
             RetryOutlook::None => Duration::ZERO,
@@ -113,12 +116,13 @@ impl Progress {
 
     fn error(&mut self, call: &Call) -> ClientError {
         if self.has_met_recovery() && !self.has_member_answered {
-            // The cluster has been through a disaster recovery, and the error should say so. Drop the other refusal, which would
-            // be reported instead. It came from a wiped machine, a member that the recovery stopped, or a proxy.
+            // The cluster has been through a disaster recovery, and the error should say so. Drop `last_refusal`, which would
+            // otherwise take priority. It came from a machine that lost its data, a member that the recovery stopped, or a
+            // proxy.
             self.last_refusal = None;
         }
-        // A wiped member refuses clients that it no longer knows. Such a refusal is not reported if another member was
-        // unresponsive, because that member might have served the client.
+        // A member that has lost its data refuses clients that it no longer knows. So if another member was unresponsive, report
+        // a refusal only if it says that the cluster is unavailable. The unresponsive member might have accepted the client.
         let refusal =
             self.last_refusal.take().filter(|it| it.is_unavailable() || self.last_unanswered.is_none());
         let reported = refusal
@@ -134,7 +138,8 @@ impl Progress {
         if let ClientError::Refused { error, .. } = &mut error
             && error.code == in_all.code()
         {
-            // The node's message has only the duration of the last attempt, so it is replaced with the total.
+            // The node's timeout message gives only the duration of the last attempt. Replace it with a message that gives the
+            // duration of the whole call.
             **error = ErrorBody::from(&in_all);
         }
         error.with_outcome(self.outcome_unknown(call))
@@ -160,7 +165,8 @@ impl Http {
         }
     }
 
-    /// Makes the next request begin at a member that reaches a quorum, or else at one that belongs to a cluster.
+    /// Probes the members, so that the next request goes first to one that reaches a quorum. If none does in time, prefers a
+    /// node that at least belongs to a cluster.
     async fn prefer_ready_member(&self, probe: Call) {
         let progress = &mut Progress::default();
         let Some(Ok(member)) = self.round(&probe, judge_membership, progress).await else { return };
@@ -182,8 +188,8 @@ impl Http {
         self.addresses().len() > 1
     }
 
-    /// Makes the next request begin at a member other than the one at `address`, if there is one. Also discards the open
-    /// connections, because a load balancer may lead a new connection to another member at the same address.
+    /// Makes the next request go first to an address other than `address`, if there is one. Also discards the open connections,
+    /// because behind a load balancer a new connection to the same address may reach another member.
     pub(crate) fn avoid(&self, address: &Address) {
         self.targets.avoid(address);
         self.connections.replace_pool(None);
@@ -204,7 +210,8 @@ impl Http {
         let mut in_flight = FuturesUnordered::new();
         progress.outlook = RetryOutlook::None;
         loop {
-            // No attempt starts after the deadline, because its timeout would replace the true cause in the error.
+            // Start no attempt after the deadline. It would time out at once, and that timeout would replace the real cause in
+            // the error.
             if let Some(address) = queue.pop_front_if(|_| is_next_due && !call.deadline.has_passed()) {
                 asked.push(address.clone());
                 if !progress.tried.contains(&address) {
@@ -217,8 +224,8 @@ impl Http {
                 biased;
                 ended = in_flight.next() => ended?,
                 () = tokio::time::sleep(Duration::from_millis(NEXT_MEMBER_AFTER_MS)), if call.repeat == Repeat::Concurrently => {
-                    // Retry the addresses that have already failed now. An unresponsive member keeps this round open, so waiting
-                    // for the next round would delay those retries.
+                    // Queue the failed addresses that are worth retrying, without waiting for the next round. An unresponsive
+                    // member keeps this round open, which would delay those retries.
                     queue.extend(std::mem::take(&mut worth_retrying));
                     // Start no further attempt while an answer is arriving. A second copy of that answer would only compete for
                     // bandwidth.
@@ -238,8 +245,9 @@ impl Http {
                     self.cluster.remember().await;
                     return Some(Ok(reply));
                 }
-                // Try another member after the first refusal of the token, and fail only at the second. The first may come from
-                // a member that was wiped and has bootstrapped a new cluster, in which it reports itself as ready.
+                // When the token is refused for the first time, try another member, and fail only if it is refused again. The
+                // first refusal may come from a node that lost its data and bootstrapped a new cluster. Such a node reports
+                // itself as ready, so probing it does not reveal the problem.
                 RetryDecision::Fail { error, .. }
                     if self.login.is_none()
                         && matches!(error.code(), "not_admitted" | "unauthorized")
@@ -277,10 +285,10 @@ impl Http {
         }
     }
 
-    /// Makes one attempt. Returns its address, whether it may have reached a node, and the retry decision.
+    /// Makes one attempt. Returns `address`, whether the attempt may have reached a node, and the retry decision.
     ///
-    /// If `new_pool` is given, the attempt uses that connection pool. It replaces the client's current pool only if this attempt
-    /// is the first to succeed, so a client on a slow link keeps its connections.
+    /// If `new_pool` is given, the attempt uses that connection pool. `new_pool` replaces the client's pool only if this attempt
+    /// is the first to succeed. A client whose link is merely slow thus keeps its existing connections.
     async fn ask<R>(
         &self,
         new_pool: Option<Pool>,
@@ -293,8 +301,8 @@ impl Http {
         let mut attempt =
             self.attempt(&pool, call, &address, || has_received.store(true, Ordering::Relaxed)).await;
         has_received.store(false, Ordering::Relaxed);
-        // A member that was wiped or rolled back may not know the client's credentials. So after a 401 or 403, probe that
-        // member, and treat the refusal as final only if the member is ready.
+        // A member whose data was wiped or rolled back may not know the client's credentials. So after a 401 or 403, probe that
+        // member's readiness. If it reports that it is not ready, retry the request instead of failing.
         let may_be_outdated =
             matches!(attempt.status(), Some(StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN))
                 && self.has_several_addresses()
@@ -322,7 +330,7 @@ fn probe_for(call: &Call) -> Call {
     Call::new(Method::GET, "/readyz", Bytes::new(), Repeat::Concurrently, Deadline::after(timeout))
 }
 
-/// The pauses between rounds.
+/// Returns an endless sequence of pauses between passes over the addresses: exponential backoff with jitter.
 fn pauses() -> impl Iterator<Item = Duration> {
     ExponentialBuilder::new()
         .with_min_delay(Duration::from_millis(BACKOFF_MIN_MS))

@@ -1,7 +1,9 @@
-//! Adds the keys and signatures that etcd accepts and ring lacks: P-521, ECDSA with SHA-512, and RSA keys over 4,096 bits.
+//! Uses aws-lc for the key types and signatures that etcd accepts but the `ring` crate lacks: P-521, ECDSA with SHA-512, and RSA
+//! keys over 4,096 bits.
 //!
 //! # Invariants
-//! ring handles every algorithm that it supports, because the release profile does not optimize aws-lc.
+//!
+//! `ring` is still used for every algorithm that it supports, because release builds compile aws-lc without optimization.
 
 use std::sync::{Arc, LazyLock};
 

@@ -1,11 +1,12 @@
-//! Verifies certificates against a file of CAs, as etcd does. It trusts the certificates that these CAs have signed, and also
-//! those that the file itself lists.
+//! Verifies certificates against a CA file, as etcd does. A certificate is trusted if a CA in the file has signed it, or if the
+//! file lists that certificate itself.
 //!
 //! webpki verifies every chain, name and signature. A certificate that the file lists needs no chain.
 //!
 //! # Invariants
-//! * The dates, purposes, path length and critical extensions of a listed certificate are checked, even if it is the root of a
-//! chain. For a root, webpki checks only the name, the key and the name constraints.
+//!
+//! * This module checks the dates, purposes, path length and critical extensions of a listed certificate, even if it is the root
+//!   of a chain. For a root, webpki checks only the name, the key and the name constraints.
 //! * Only a CA certificate is accepted as an issuer, whether it is listed or an intermediate.
 
 use std::path::Path;
@@ -22,15 +23,15 @@ use webpki::{EndEntityCert, VerifiedPath};
 use super::usage::{Purpose, check_extensions, check_listed, is_ca, parse};
 use super::{TlsFileError, possession, provider, read_certificates, refusal};
 
-/// Verifies the certificates of servers or of clients against a PEM file. The default trusts none.
+/// Verifies server or client certificates against the trusted certificates in a PEM file. The `Default` value trusts no certificate.
 #[derive(Debug)]
 pub struct CaFile {
     listed: Vec<CertificateDer<'static>>,
-    /// The issuer names that a server sends to clients. Go's clients present a certificate only if its issuer is among
-    /// them.
+    /// The names of acceptable issuers, which a server sends when it requests a client certificate. Go clients present a
+    /// certificate only if its issuer is in this list.
     hints: Vec<DistinguishedName>,
     issuers: RootCertStore,
-    /// The certificate of each of `issuers`, in their order.
+    /// The full certificates of the CAs in `issuers`, in the same order.
     issuer_certificates: Vec<CertificateDer<'static>>,
     leaves: RootCertStore,
     algorithms: WebPkiSupportedAlgorithms,
@@ -50,9 +51,10 @@ impl Default for CaFile {
 }
 
 impl CaFile {
-    /// Reads the file. It blocks.
+    /// Loads the trusted certificates from the PEM file at `path`, with blocking I/O.
     ///
     /// # Errors
+    ///
     /// If the file cannot be read, or a certificate in it is malformed.
     pub fn read(path: &Path) -> Result<Self, TlsFileError> {
         let mut file = Self::default();
@@ -62,7 +64,7 @@ impl CaFile {
         Ok(file)
     }
 
-    /// Reads the system's CAs, and skips those that are malformed. It blocks.
+    /// Loads the system's CA certificates with blocking I/O, and skips those that are malformed.
     pub fn of_system() -> Self {
         let mut file = Self::default();
         let system = rustls_native_certs::load_native_certs();
@@ -113,7 +115,8 @@ impl CaFile {
             |path: &VerifiedPath<'_>| check_shown(path).and_then(|()| self.check_anchor(path, now, purpose));
         let (issuers, leaves) = (&self.issuers.roots, &self.leaves.roots);
         match shown.verify_for_usage(algorithms, issuers, intermediates, now, purpose, None, Some(&check)) {
-            // The issuer is in the file, but is not a CA. The error "unknown issuer" would mislead the operator.
+            // The issuer is in the CA file, but is not a CA certificate. Report that, because "unknown issuer" would mislead the
+            // operator.
             Err(webpki::Error::UnknownIssuer)
                 if shown
                     .verify_for_usage(algorithms, leaves, intermediates, now, purpose, None, None)
@@ -125,8 +128,8 @@ impl CaFile {
         }
     }
 
-    /// Checks the root of a chain. A CA that was renewed with the same key may be listed twice, and one valid
-    /// certificate suffices.
+    /// Checks the dates, purposes and constraints of the chain's root certificate. The file may list that CA twice if it was
+    /// renewed with the same key, and then only one copy must pass.
     fn check_anchor(
         &self,
         path: &VerifiedPath<'_>,
@@ -153,8 +156,8 @@ impl Extend<CertificateDer<'static>> for CaFile {
     }
 }
 
-/// Checks the presented chain for what webpki misses: the key usage of intermediates, and critical extensions that etcd
-/// refuses.
+/// Runs the checks on the peer's chain that webpki omits. Each intermediate must be allowed to sign certificates, and no
+/// presented certificate may have a critical extension that etcd refuses.
 fn check_shown(path: &VerifiedPath<'_>) -> Result<(), webpki::Error> {
     for issuer in path.intermediate_certificates() {
         let issuer = issuer.der();

@@ -1,4 +1,5 @@
-//! Trusts only the node whose certificate is in a given file. The node must still prove that it has the private key.
+//! Certificate pinning: trusts a node only if it presents the certificate that is stored in a given file. The node must still
+//! prove that it has the private key.
 
 use std::path::{Path, PathBuf};
 

@@ -1,8 +1,9 @@
-//! Proves to the other end of a TLS connection that this end has its certificate's private key, and checks the other end's proof.
+//! Proof of private key possession in a TLS handshake: pairs this end's certificate with its key, and verifies the peer's
+//! handshake signature.
 //!
-//! rustls extracts the public key with webpki's parser, which refuses X.509 version 1 and some critical extensions. For such
-//! certificates, x509-parser extracts the key, and webpki still verifies the signature. Nothing here decides whether a
-//! certificate is trusted.
+//! Both need a certificate's public key. rustls extracts that key with webpki's parser, which refuses X.509 version 1 and some
+//! critical extensions. For such certificates, this module extracts the key with x509-parser, and webpki still verifies the
+//! signature. Nothing here decides whether a certificate is trusted.
 
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use rustls::{CertificateError, DigitallySignedStruct, Error, InconsistentKeys};
 use webpki::RawPublicKeyEntity;
 use x509_parser::parse_x509_certificate;
 
-/// Pairs a chain with the key of its first certificate.
+/// Combines a certificate chain and a private key for rustls. Fails if the key does not belong to the chain's first certificate.
 pub(super) fn pair(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,

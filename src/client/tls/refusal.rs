@@ -1,4 +1,4 @@
-//! Turns webpki's reasons for refusing a certificate into errors that say what to do.
+//! Turns webpki's reasons for refusing a certificate into errors that tell the operator how to fix the problem.
 
 use std::sync::Arc;
 
@@ -19,7 +19,8 @@ struct Refused {
     advice: &'static str,
 }
 
-/// Converts webpki's error to one of rustls, whose variant decides which TLS alert is sent.
+/// Converts webpki's reason for refusing `certificate` into a rustls error. The variant chosen determines which TLS alert rustls
+/// sends to the peer.
 pub(super) fn of(cause: Error, certificate: &[u8], purpose: Purpose) -> rustls::Error {
     let parsed = parse(certificate).ok();
     // Use rustls's date errors only if this certificate's own dates are wrong. If its CA's dates are wrong, those errors would

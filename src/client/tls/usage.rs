@@ -1,4 +1,4 @@
-//! Checks what a certificate may be used for, in the cases that webpki leaves to its caller.
+//! Certificate checks that webpki leaves to its caller: CA status, dates, purposes, path length and critical extensions.
 
 use std::time::Duration;
 
@@ -52,8 +52,9 @@ pub(super) fn is_ca(certificate: &[u8]) -> bool {
         && certificate.key_usage().is_ok_and(|usage| usage.is_none_or(|usage| usage.value.key_cert_sign()))
 }
 
-/// Checks a certificate from the trusted CA file, which is either the peer's own certificate or the root of the peer's chain.
-/// `intermediates_count` is the number of intermediate CAs in that chain.
+/// Checks the dates, purpose, path length limit and critical extensions of a certificate from the trusted CA file. That
+/// certificate is either the peer's own or the root of the peer's chain. `intermediates_count` is the number of intermediate CAs
+/// in the chain.
 pub(super) fn check_listed(
     certificate: &[u8],
     intermediates_count: usize,
@@ -96,7 +97,7 @@ pub(super) fn check_dates(certificate: &X509Certificate<'_>, time: UnixTime) -> 
     }
 }
 
-/// Refuses the critical extensions that etcd refuses.
+/// Fails if the certificate has an unsupported critical extension. The supported extensions are the same as in etcd.
 pub(super) fn check_extensions(certificate: &X509Certificate<'_>) -> Result<(), Error> {
     let are_known =
         certificate.extensions().iter().all(|extension| !extension.critical || is_known(extension));
