@@ -1,4 +1,5 @@
-//! A node's agent, and the trait through which the agent reaches the rest of the node's process.
+//! The agent, which reports on its node and runs operations on it. Also the `Host` trait, through which the agent reaches the
+//! rest of the node's process.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,8 +17,8 @@ use serde_json::Value;
 use super::hashes::Hashes;
 use aspen_transport::Dialer;
 
-/// The component that serves control calls on a node. It reports the node's state, runs operations such as a snapshot, and
-/// serves the calls that are meant for the leader.
+/// The component that serves administrative calls on a node. It reports the node's state, runs operations such as a snapshot,
+/// and serves leader-only calls such as membership changes.
 pub struct Agent {
     /// The node's Raft instance.
     pub raft: RaftHandle,
@@ -31,7 +32,7 @@ pub struct Agent {
     pub cluster: Arc<RaftCluster>,
     /// The node's connections to other nodes.
     pub dialer: Dialer,
-    /// The results of comparing the members' keys by their hashes.
+    /// The results of the consistency checks that compare hashes of the members' keys.
     pub hashes: Arc<Hashes>,
     /// Access to the node's process: its settings, logs, metrics and files.
     pub host: Box<dyn Host>,
@@ -39,7 +40,7 @@ pub struct Agent {
     pub started: Instant,
     /// The URLs that the node advertises to clients.
     pub client_urls: Vec<String>,
-    /// The address at which the node serves a relay.
+    /// The address at which this node runs a relay server for other nodes' connections, if it runs one.
     pub serve_relay: Option<String>,
 }
 
@@ -58,8 +59,8 @@ pub trait Host: Send + Sync + 'static {
     /// Whether the node has been asked to stop.
     fn is_stopping(&self) -> bool;
 
-    /// How far this node has got in waiting for its turn to restart, as voters restart one at a time. Returns `None` if the node
-    /// is not waiting to restart.
+    /// This node's progress in waiting for its turn to restart. Voters take turns so that only one restarts at a time. Returns
+    /// `None` if the node is not waiting to restart.
     fn restart_turn(&self) -> Option<RestartTurn>;
 
     /// The current log filter.

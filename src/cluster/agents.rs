@@ -32,19 +32,20 @@ use super::legacy::REQUEST_MAX_BYTES;
 use super::messages::AgentAnswer;
 use super::reachability::Lost;
 
-/// Pause between two checks for members that are new or have not answered a poll. For this long after its start, a node uses its
-/// own clock instead of the cluster's time, which is the median of the voters' clocks.
+/// Interval at which the polling loop looks for members that are new or have not answered a poll, and updates the cluster's
+/// time. The cluster's time is the median of the voters' clocks. For about one interval after it starts, a node uses its own
+/// clock instead.
 const CHECK_INTERVAL_MS: u64 = 250;
 
-/// Replaces `CHECK_INTERVAL_MS` once this node is serving and has read the clocks of all voters.
+/// The longer interval that is used instead of `CHECK_INTERVAL_MS` once this node is serving and has read the clocks of all voters.
 const CHECK_SETTLED_INTERVAL_MS: u64 = 1_000;
 
-/// Longest log filter that can be set.
+/// Maximum length of a log filter that an operator sets on a node.
 const LOG_FILTER_MAX_BYTES: usize = 1_024;
 
 const _: () = assert!(LOG_FILTER_MAX_BYTES * 8 <= REQUEST_MAX_BYTES);
 
-/// Calls the agents of members, this node's own among them.
+/// Calls the agent of any member, including this node. A member's agent reports on that member and runs operations there.
 pub struct Agents {
     actors: ActorCluster,
     cluster: Arc<dyn ClusterController>,
@@ -57,7 +58,8 @@ impl Agents {
         Self { actors, cluster, replica }
     }
 
-    /// Returns a function that fetches all members' reports. The reconciler, which makes membership changes on the leader, calls it.
+    /// Returns a function that fetches the reports of all members that answer. That function is for the reconciler, the leader's
+    /// task that makes membership changes.
     pub fn declarations(self: Arc<Self>) -> Poll {
         Arc::new(move || {
             let agents = self.clone();
@@ -68,8 +70,8 @@ impl Agents {
         })
     }
 
-    /// Fetches a member's report whenever this node's table of reports says that one is due. Also sets the cluster's time from
-    /// the clocks in the reports. The future never completes.
+    /// Polls the members forever, to keep this node's table of their status reports up to date. The table decides when each
+    /// member is due. Also updates the cluster's time from the clock readings in the reports.
     pub fn keep_polling(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let agents = &*self;
@@ -131,13 +133,13 @@ impl Agents {
         (view, clock)
     }
 
-    /// Returns the answers of all members, for display to an operator. Each member's lag is recomputed against the highest
-    /// committed index that any member reports.
+    /// Returns each member's report or the reason why it has none, for display to an operator. Cached answers up to `max_age`
+    /// old are reused. Each member's lag is recomputed against the highest committed index that any member reports.
     async fn answers(&self, status: &ClusterStatus, max_age: Duration) -> Vec<Answer> {
         let mut views = self.replica.reports.answers(max_age).await;
         if status.state == NodeState::Removed {
-            // This node was removed, so the members reject its calls. Replace the reasons for these failures, which would
-            // wrongly say that the members have lost their data.
+            // This node was removed from the cluster, so the members reject its calls. Say so in each failure reason, which
+            // would otherwise wrongly claim that the member has lost its data.
             for reason in views.iter_mut().filter_map(|(view, _)| view.reason.as_mut()) {
                 "it no longer admits this node".clone_into(reason);
             }
@@ -156,8 +158,8 @@ impl Agents {
     }
 }
 
-/// Builds the view of a member from its agent's answer. If the call got no answer, the closure `lost` supplies since when and
-/// why the member is unreachable. That closure returns `None` for this node, which is never unreachable.
+/// Converts a member's answer to a report request into a `NodeView`. If the request got no answer, `lost` is called to learn why
+/// the member is unreachable and since when. `lost` returns `None` for this node, which is never unreachable.
 fn view_of(node_id: NodeId, answer: AgentAnswer, lost: impl FnOnce() -> Option<Lost>) -> NodeView {
     let (unreachable_since_ms, reason) = match answer {
         Ok(AgentReply::Report(report)) => {
@@ -190,11 +192,11 @@ impl NodeAgents for Agents {
         let own = status.node_id;
         let joint_voters = self.cluster.joint_voters();
         let mut answers = self.answers(&status, max_age).await;
-        // If this node is not a member, add its own report too. That report says why it is not a member.
+        // If this node is not a member, `answers` lacks its report. Add that report, because it says why this node is not a member.
         if status.members.iter().all(|member| member.node_id != own) {
             answers.push(self.view(own).await);
         }
-        // The reports may contain names of members that the status did not have yet.
+        // Fill in missing member names. The reports that were just fetched may have supplied names that `status` lacks.
         for member in status.members.iter_mut().filter(|member| member.name.is_none()) {
             member.name = self.replica.name_of(member.node_id);
         }
@@ -205,7 +207,7 @@ impl NodeAgents for Agents {
         let chain = &self.replica.chain;
         let timeout = timeout_of(&AgentRequest::Report);
         let exchange = |node_id| async move {
-            // A build that does not support cluster version 5 would drop the call without an answer.
+            // Skip members whose build does not support cluster version 5, because they would drop this call without answering.
             if self.actors.dialer.version_supported_by(node_id) >= Some(ClusterVersion::FIFTH)
                 && let Some(actor) = self.actors.control_actor_of(node_id)
             {
@@ -218,7 +220,7 @@ impl NodeAgents for Agents {
     async fn measure_load(&self, request: &TopForm) -> Vec<(NodeId, Option<TopReplyForm>)> {
         let timeout = request.duration() + timeout_of(&AgentRequest::Activity);
         let measure = |node_id| async move {
-            // A build that does not support cluster version 5 would drop the call without an answer.
+            // Skip members whose build does not support cluster version 5, because they would drop this call without answering.
             let knows_call = node_id == self.actors.own.node_id()
                 || self.actors.dialer.version_supported_by(node_id) >= Some(ClusterVersion::FIFTH);
             match self.actors.control_actor_of(node_id).filter(|_| knows_call) {

@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 use super::agent::Agent;
 use super::report;
 
-/// Collects a bundle within `timeout`. Only the list of files needs the disk, and that list is left
-/// out if the disk hangs.
+/// Collects this node's support bundle. Only the list of data files needs the disk, and that list is left out if it takes longer
+/// than `timeout`.
 pub(crate) async fn of(agent: &Agent, timeout: Duration) -> Value {
     let host = &agent.host;
     let mut report = report::of(agent);

@@ -30,15 +30,15 @@ const ACCEPTED_MAX_COUNT: usize = 64;
 /// attempt, up to `RECONNECT_MAX_MS`.
 const RECONNECT_MIN_MS: u64 = 50;
 
-/// Longest pause between two dials. A membership change that goes through a member that has just returned waits five seconds for
-/// that member's session. This pause must be well below that.
+/// Maximum pause between two attempts to dial a member. It must be well below five seconds, which is how long a membership
+/// change waits for a session with a member that has just come back.
 const RECONNECT_MAX_MS: u64 = 1_000;
 
-/// Time for the member that dialed to open the session's stream, which it does at once.
+/// Timeout for the session's QUIC stream to open on a new connection. The member that dialed normally opens it at once.
 const STREAM_OPEN_TIMEOUT_MS: u64 = 5_000;
 
-/// Dials members and serves the connections that they dial. Clones share one queue of accepted connections,
-/// and only one clone runs at a time.
+/// Keeps an actor session open with each member: dials the members with higher IDs, and serves the connections that the others
+/// open. Clones share one queue of accepted connections, and only one clone runs at a time.
 #[derive(Clone)]
 pub struct Connections {
     cluster: ActorCluster,
@@ -46,13 +46,14 @@ pub struct Connections {
 }
 
 impl Connections {
-    /// Creates a `Connections`, and the sender through which the transport passes it accepted connections.
+    /// Returns a new `Connections` and a channel sender. The transport uses the sender to pass in the connections that it accepts.
     pub fn new(cluster: ActorCluster) -> (Self, mpsc::Sender<ControlConnection>) {
         let (queue, accepted) = mpsc::channel(ACCEPTED_MAX_COUNT);
         (Self { cluster, accepted: Arc::new(Mutex::new(accepted)) }, queue)
     }
 
-    /// Maintains the sessions. Dropping the future ends them.
+    /// Keeps a session open with each member, by dialing and by serving accepted connections. Runs until the future is dropped,
+    /// which ends the sessions.
     pub fn run(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let dialer = &self.cluster.dialer;
@@ -145,7 +146,7 @@ async fn open_session(
     let stream = async {
         match side {
             Side::Opener => connection.open_bi().await,
-            // QUIC reports the stream only when the opener's first message arrives.
+            // This also waits for the other side's first message, because QUIC reports a new stream only when data arrives on it.
             Side::Acceptor => connection.accept_bi().await,
         }
     };

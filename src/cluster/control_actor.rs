@@ -30,8 +30,8 @@ use super::messages::{ANSWER_MAX_BYTES, AgentAnswer, ControlMessage, Json, Leade
 use super::node_server::NodeServerHandle;
 use super::report_delta::{Base, Encoder};
 
-/// Maximum number of concurrent operations, and separately of concurrent leader calls. Operators and joining
-/// nodes make only a few.
+/// Maximum number of operations, such as snapshots, that the actor runs at once. Calls to the leader have a separate limit of
+/// the same size. Operators and joining nodes make only a few such calls.
 pub(crate) const CALLS_MAX_COUNT: usize = 64;
 
 /// Carries out the calls that a node's control actor receives.
@@ -40,20 +40,21 @@ pub trait ControlHandler: Send + Sync + 'static {
     /// Returns a report on this node, or runs an operation on it, such as a snapshot.
     async fn operate(&self, request: AgentRequest) -> AgentAnswer;
 
-    /// Whether the node leads.
+    /// Whether this node is the Raft leader.
     fn is_leader(&self) -> bool;
 
-    /// Serves a control call if the node leads, and refuses it otherwise.
+    /// Serves a leader-only request, such as a membership change. Refuses it if this node is not the leader.
     async fn lead(&self, request: ForwardRequest) -> LeaderAnswer;
 
     /// Bootstraps a cluster whose only member is this node.
     async fn init(&self) -> Result<ClusterStatus, ClusterError>;
 
-    /// Serves one call of the comparison of all members' keys: hashes a chunk of keys, or stores the outcome.
+    /// Serves one step of the consistency check that compares the members' keys: hashes a chunk of keys, or stores the check's
+    /// outcome.
     async fn hash(&self, call: HashCall) -> Option<Hashed>;
 
-    /// Merges the caller's report on the progress of a continuous backup (a chain) with this node's. Stores and returns the
-    /// newer of the two.
+    /// Compares the caller's progress report for the continuous backup (called a chain) with this node's own. Stores and returns
+    /// the newer of the two.
     fn chain(&self, report: Option<ChainReport>) -> Option<ChainReport>;
 
     /// Measures the load of the node's clients for the duration in `request`. Returns `None` if too many
@@ -61,29 +62,30 @@ pub trait ControlHandler: Send + Sync + 'static {
     async fn measure_load(&self, request: TopForm) -> Option<TopReplyForm>;
 }
 
-/// The control actor of this node or of another member.
+/// A handle for calling the control actor of this node or of another member.
 #[derive(Clone)]
 pub struct ControlRef {
     node_id: NodeId,
     actor: ActorRef<ControlMessage>,
 }
 
-/// Gives a control actor its handler. Calls wait in the mailbox until then.
+/// A one-shot channel for supplying a control actor's handler after the actor has started. Calls wait in the actor's mailbox
+/// until the handler arrives.
 pub struct HandlerSlot(oneshot::Sender<Arc<dyn ControlHandler>>);
 
 impl HandlerSlot {
     /// Passes the handler to the actor, which then begins to serve calls.
     pub fn fill(self, handler: Arc<dyn ControlHandler>) {
-        // Sending fails only if the actor has ended, and its supervisor reports that.
+        // Ignore a failed send. It fails only if the actor has stopped, which the actor's supervisor reports.
         self.0.send(handler).ok();
     }
 }
 
 /// Why a call has no answer.
 enum CallError {
-    /// The actor or the session with it has ended. Nothing was sent.
+    /// Nothing was sent, because the control actor has stopped or the session with its node has ended.
     NotSent,
-    /// The call may have taken effect, or may still do so.
+    /// The call was sent but not answered. It may have taken effect, or may still do so.
     NoAnswer(&'static str),
     /// The answer cannot be decoded, as when it comes from a different version.
     Undecodable(String),
@@ -104,30 +106,30 @@ impl ControlRef {
         Ok((Self { node_id, actor }, HandlerSlot(slot)))
     }
 
-    /// The control actor of another member, while there is a session with it.
+    /// Returns a handle to the control actor of the member `node_id`, or `None` if this node has no session with that member.
     pub fn of(server: &NodeServerHandle, node_id: NodeId) -> Option<Self> {
         Some(Self { node_id, actor: server.actor(node_id, &name_of(node_id))? })
     }
 
-    /// The actor's node.
+    /// The ID of the node on which the actor runs.
     pub fn node_id(&self) -> NodeId {
         self.node_id
     }
 
-    /// The actor, to supervise or stop it.
+    /// Returns the actor's untyped `ractor` handle, for supervising or stopping the actor.
     pub fn cell(&self) -> ActorCell {
         self.actor.get_cell()
     }
 
-    /// Asks for a report or an operation.
+    /// Asks the actor's node for its status report, or to run an operation such as a snapshot.
     pub async fn operate(&self, request: AgentRequest, timeout: Duration) -> AgentAnswer {
         let began = Instant::now();
         let answer = self.call(|reply| ControlMessage::Agent(Json::new(request), reply), timeout).await;
         self.agent_answer(answer, began)
     }
 
-    /// Asks for the member's report. To save traffic, the member sends only the edits to `base`, an earlier report. If the
-    /// answer includes a new base, it replaces `base`.
+    /// Asks for the member's status report. To save traffic, the member sends only the differences from `base`, a report that it
+    /// sent earlier. If the member sends a new base report too, that is stored in `base`.
     pub(crate) async fn report(&self, base: &mut Option<Base>, timeout: Duration) -> AgentAnswer {
         let known = base.as_ref().map(|base| base.id);
         let began = Instant::now();
@@ -155,9 +157,10 @@ impl ControlRef {
         }
     }
 
-    /// Makes a control call to the leader.
+    /// Sends a leader-only request, such as a membership change, to this actor, whose node should be the leader.
     ///
     /// # Errors
+    ///
     /// [`ForwardError::Unreachable`] if nothing was sent, and [`ForwardError::NoAnswer`] if the outcome is unknown.
     pub async fn lead(&self, call: LeaderCall, timeout: Duration) -> Result<LeaderAnswer, ForwardError> {
         let node_id = self.node_id;
@@ -169,9 +172,10 @@ impl ControlRef {
         })
     }
 
-    /// Asks the node to bootstrap a cluster whose only member it is.
+    /// Asks the actor's node to bootstrap a new cluster with itself as the only member.
     ///
     /// # Errors
+    ///
     /// The node's refusal, or [`KvError::OutcomeUnknown`].
     pub async fn init(&self, timeout: Duration) -> Result<ClusterStatus, ClusterError> {
         let began = Instant::now();
@@ -184,14 +188,14 @@ impl ControlRef {
         }
     }
 
-    /// Sends the member one call of the comparison of all members' keys, such as a request to hash a chunk. Returns `None` if
-    /// the member has sent no hash, for whatever reason.
+    /// Sends the member one step of the consistency check that compares the members' keys, such as a request to hash a chunk.
+    /// Returns `None` if no hash comes back, for whatever reason.
     pub(crate) async fn hash(&self, call: HashCall, timeout: Duration) -> Option<Hashed> {
         self.call(|reply| ControlMessage::Hash(Json::new(call), reply), timeout).await.ok()?
     }
 
-    /// Sends `own`, this node's report on the progress of a continuous backup (a chain), and returns the member's report.
-    /// Returns `None` if the member has sent none, for whatever reason.
+    /// Exchanges progress reports for the continuous backup (called a chain): sends this node's report `own`, and returns the
+    /// member's. Returns `None` if no report comes back, for whatever reason.
     pub(crate) async fn chain(&self, own: Option<ChainReport>, timeout: Duration) -> Option<ChainReport> {
         self.call(|reply| ControlMessage::Chain(Json::new(own), reply), timeout).await.ok()?
     }
@@ -332,8 +336,8 @@ async fn operate(
         permits.try_acquire().map_err(|_| AgentError::Busy { node_id, in_work: CALLS_MAX_COUNT })?;
     tracing::info!("operator request for node {node_id}: {request:?}");
     let answer = handler.operate(request).await;
-    // An answer above the limit would exceed the frame size. That would end the session and all other calls
-    // on it.
+    // Replace an oversized answer with an error. Sending it would exceed the session's frame size limit, which would end the
+    // session and all other calls on it.
     if serde_json::to_vec(&answer).is_ok_and(|bytes| bytes.len() > ANSWER_MAX_BYTES) {
         let reason = format!("it exceeds the limit of {}", ByteSize(ANSWER_MAX_BYTES as u64));
         return Err(AgentError::Failed { node_id, what: "sending the response".to_owned(), reason });
@@ -341,7 +345,7 @@ async fn operate(
     answer
 }
 
-/// Returns the error for a request that this build cannot decode, as when it comes from a different version.
+/// Returns the error for a request that this build cannot decode, for example because a node of a different version sent it.
 pub(crate) fn not_understood(node_id: NodeId, reason: String) -> AgentError {
     AgentError::NotUnderstood { node_id, version: env!("CARGO_PKG_VERSION").to_owned(), reason }
 }
@@ -356,9 +360,9 @@ async fn lead(
     let LeaderCall { from, request } = call.map_err(unknown)?;
     let what = describe(&request).ok_or_else(|| unknown("it is not a control call".to_owned()))?;
     let _permit = permits.try_acquire().map_err(|_| KvError::Overloaded { in_work: CALLS_MAX_COUNT })?;
-    // Log the call, except in two cases that would flood the log. If this node is not the leader, it refuses the call, and the
-    // caller retries many times a second. And a machine that waits for a node ID keeps sending `Apply`; the reconciler already
-    // logs why it has to wait.
+    // Log the call, except in two cases that would flood the log. The first is that this node is not the leader: it refuses the
+    // call, and the caller retries many times a second. The second is `Apply`, which a machine keeps sending while it waits for
+    // a node ID. The leader's membership reconciler already logs why that machine must wait.
     if handler.is_leader() && !matches!(request, ForwardRequest::Apply(_)) {
         let from =
             from.map_or_else(|| "a member of an older version".to_owned(), |from| format!("node {from}"));
@@ -367,8 +371,8 @@ async fn lead(
     handler.lead(request).await
 }
 
-/// Describes a control call for the log, without secrets. Returns `None` if the request is not a control
-/// call.
+/// Describes an administrative request, such as a membership change, for the log and without secrets. Returns `None` for
+/// requests that the control actor does not serve, such as reads and writes.
 fn describe(request: &ForwardRequest) -> Option<String> {
     Some(match request {
         ForwardRequest::AddLearner(peer) | ForwardRequest::AddSuccessor { new: peer, .. } => {

@@ -23,14 +23,14 @@ use super::node_server::NodeServerHandle;
 use super::reachability::{Lost, Reachability};
 use aspen_transport::Dialer;
 
-/// This node's part of the actor cluster. Clones share it.
+/// This node's `ractor_cluster` server and control actor, through which it calls any member's control actor. Clones share them.
 #[derive(Clone)]
 pub struct ActorCluster {
     /// This node's control actor.
     pub own: ControlRef,
     /// This node's `ractor_cluster::NodeServer`, which runs the sessions with the other members.
     pub server: NodeServerHandle,
-    /// The results of comparing the members' keys by their hashes.
+    /// The results of the consistency checks that compare hashes of the members' keys.
     pub hashes: Arc<Hashes>,
     pub(crate) dialer: Dialer,
     pub(crate) members: Arc<Reachability>,
@@ -43,8 +43,8 @@ impl ActorCluster {
     /// If an actor cannot be started.
     pub fn start(dialer: Dialer) -> BoxFuture<'static, Result<(Self, HandlerSlot), SpawnErr>> {
         Box::pin(async move {
-            // Start the control actor before the node server, so that every session announces the actor to its peer before the
-            // session is ready.
+            // Start the control actor before the node server. Every session then tells its peer about the actor before the
+            // session becomes ready.
             let (own, slot) = ControlRef::spawn(dialer.node_id()).await?;
             let server = start_on_own_thread(dialer.node_id(), dialer.endpoint.boot()).await?;
             Ok((Self { own, server, hashes: Arc::default(), dialer, members: Arc::default() }, slot))
@@ -85,8 +85,8 @@ impl ActorCluster {
             Err(AgentError::NoAnswer { .. }) if is_report => {
                 self.members.note_lost(node_id, began_ms, "it gave no answer in time".to_owned());
             }
-            // Do not mark the member as unreachable, because an operation can time out on a healthy node. Only an unanswered
-            // request for a report does that.
+            // Leave the member's reachability unchanged, because an operation can time out on a healthy node. Only an unanswered
+            // report request, handled above, marks a member as unreachable.
             Err(AgentError::NoAnswer { .. } | AgentError::Unreachable { .. }) => {}
             _ => self.members.note_answer(node_id),
         }
@@ -105,16 +105,16 @@ impl ActorCluster {
         if node_id == self.own.node_id() {
             return Some(self.own.clone());
         }
-        // Check the connection too, because a session outlives its connection for a moment. A call on such a session would end
-        // with an unknown outcome. Refusing the call here shows the caller that nothing was sent.
+        // Require an open connection too, because a session outlives its connection for a moment. A call on such a session would
+        // end with an unknown outcome. If this returns `None` instead, the caller knows that nothing was sent.
         self.members.connection(node_id).and_then(|_| ControlRef::of(&self.server, node_id))
     }
 }
 
-/// Runs the node server and its sessions on a thread of their own, which ends with the server.
+/// Starts the node server on a dedicated thread, which also runs its sessions. The thread exits when the server stops.
 ///
-/// A call passes through about eight tasks of the server and its sessions on each node. On a runtime that
-/// clients saturate, each of these tasks would wait to be scheduled, and reports would time out.
+/// On each node, a call passes through about eight tasks of the server and its sessions. If those tasks shared a runtime that
+/// client requests saturate, each would wait to be scheduled, and status reports would time out.
 async fn start_on_own_thread(node_id: NodeId, boot: u64) -> Result<NodeServerHandle, SpawnErr> {
     let (started, result) = oneshot::channel();
     let run = move || match tokio::runtime::Builder::new_current_thread().enable_all().build() {

@@ -22,8 +22,8 @@ use super::messages::{AgentAnswer, LeaderAnswer};
 use super::operations::AGENT_ELECTION_WAIT_MS;
 use super::{bundle, operations, report};
 
-/// Timeout for an agent's report. All members are asked at once, and the overview must be complete within a
-/// second.
+/// Timeout for fetching one member's status report. It is short because the cluster overview asks all members in parallel, and
+/// must be complete within a second.
 const AGENT_REPORT_TIMEOUT_MS: u64 = 600;
 
 /// Timeout for a quick request, such as an election or a change of the log filter.
@@ -32,7 +32,7 @@ const AGENT_CALL_TIMEOUT_MS: u64 = 5_000;
 /// Timeout for a request whose duration grows with the data: a snapshot or a defragmentation.
 const AGENT_SLOW_CALL_TIMEOUT_MS: u64 = 30_000;
 
-/// The part of a request's timeout that an agent reserves for its answer to reach the caller.
+/// A node ends an operation this long before the caller's timeout, so that its answer still reaches the caller in time.
 const AGENT_ANSWER_MARGIN_MS: u64 = 1_000;
 
 const _: () = assert!(AGENT_REPORT_TIMEOUT_MS < 1_000);

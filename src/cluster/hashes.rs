@@ -15,11 +15,12 @@ use serde::{Deserialize, Serialize};
 use self::chunk::{Chunk, Hashed};
 use self::differences::{Differences, Names, Outcome};
 
-/// Time for a member to catch up with the caller and to hash a chunk. A healthy member lags by at most half
-/// of this time.
+/// Timeout for a member to apply the log up to the requested index and then hash a chunk of keys. A healthy member lags by at
+/// most half of this time.
 pub(crate) const HASH_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A request from the member that runs a comparison of keys to the other members. Its JSON must stay stable.
+/// A request in the consistency check that compares the members' keys, sent by the member that runs the check. Its JSON must
+/// stay stable.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum HashCall {
     /// Hash a chunk.
@@ -28,7 +29,8 @@ pub enum HashCall {
     Note(Outcome),
 }
 
-/// The results of the comparisons in which this process has taken part.
+/// This node's state for the consistency checks that compare hashes of the members' keys. Remembers the differences found since
+/// the process started.
 #[derive(Default)]
 pub struct Hashes {
     differences: Mutex<Differences>,
@@ -36,7 +38,8 @@ pub struct Hashes {
 }
 
 impl Hashes {
-    /// Serves a call. Returns a hash if the call asks for one and this node computes it in time.
+    /// Hashes a chunk of keys, or stores a comparison's outcome and logs any new differences. Returns a hash only if one was
+    /// requested and computed in time.
     pub(crate) async fn serve(
         &self,
         reader: &StateReader,
@@ -63,13 +66,13 @@ impl Hashes {
         }
     }
 
-    /// Whether a member with a lower ID is running a comparison, which makes this node's own unnecessary. Returns true if such a
-    /// member has asked for a hash since the last call of this function.
+    /// Returns whether a member with a lower ID has asked this node for a hash since the last call, and clears that flag. If so,
+    /// that member is running a comparison, which makes this node's own unnecessary.
     pub(crate) fn take_is_covered(&self) -> bool {
         self.is_covered.swap(false, Ordering::Relaxed)
     }
 
-    /// The known differences between these members.
+    /// Returns diagnostic findings about those of `members` whose keys or values are known to differ.
     pub(crate) fn findings(&self, members: &[Member]) -> Vec<Finding> {
         self.lock().findings(&names(members))
     }

@@ -29,14 +29,14 @@ use aspen_transport::peer::connection::control::ControlProtocol;
 use aspen_transport::peer::raft::forward::Forwarding;
 use std::sync::Arc;
 
-/// Largest request to an agent. The longest one is a log filter.
+/// Maximum size of an encoded request to a node's agent. The largest real request is one that sets a log filter.
 pub const REQUEST_MAX_BYTES: usize = 16 * 1024;
 
-/// Timeout for a caller to send its request. The same timeout applies separately to its reading of the answer.
+/// Timeout for receiving a caller's request. The same timeout applies separately to sending the answer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Whether `peer` needs the legacy protocol, because it has no node server. Every release that supports cluster version 2 has a
-/// node server.
+/// Whether `peer` needs the legacy protocol, because its release has no `ractor_cluster` node server. That is the case if `peer`
+/// is known to support only cluster versions below 2.
 pub(crate) fn is_spoken_by(dialer: &Dialer, peer: NodeId) -> bool {
     dialer.version_supported_by(peer).is_some_and(|supports| supports < ClusterVersion::SECOND)
 }
@@ -46,7 +46,8 @@ pub(crate) fn is_spoken_on(connection: &Connection) -> bool {
     ControlProtocol::of(connection.alpn()) == Some(ControlProtocol::Legacy)
 }
 
-/// Makes a control call to a leader without a control actor.
+/// Sends an administrative request to a leader on release 0.1.1, which has no control actor. The request travels the same way as
+/// a forwarded write.
 pub(crate) async fn call_leader(
     dialer: &Dialer,
     leader: NodeId,
@@ -56,7 +57,8 @@ pub(crate) async fn call_leader(
     Forwarding::new(dialer.clone()).forward(leader, request, timeout_ms).await
 }
 
-/// Serves the requests that members forward to this node. Control calls among them are passed to the control actor.
+/// Serves the requests that members forward to this node. Administrative requests, such as membership changes, are passed to the
+/// control actor.
 pub struct Forwarded {
     /// Serves reads, writes and leases.
     pub requests: Arc<ForwardedRequests>,
@@ -71,7 +73,7 @@ impl ForwardHandler for Forwarded {
             return self.requests.handle(request).await;
         }
         let waited_ms = limits::MEMBERSHIP_TIMEOUT_MS;
-        // Boxed, so that the future of each forwarded write stays small.
+        // Box this future, so that it does not enlarge the future of every forwarded write.
         let call =
             Box::pin(self.own.lead(LeaderCall { from: None, request }, Duration::from_millis(waited_ms)));
         call.await.map_err(|error| match error {
@@ -89,7 +91,7 @@ impl ForwardHandler for Forwarded {
     }
 }
 
-/// Asks the agent of a member without a control actor.
+/// Sends an agent request over the legacy protocol to a member on release 0.1.1, which has no control actor, and returns the answer.
 pub(crate) async fn operate(
     node_id: NodeId,
     connection: &Connection,
@@ -103,10 +105,11 @@ pub(crate) async fn operate(
     }
 }
 
-/// Sends a request, and returns the answer or why it cannot be decoded. Returns `None` if the stream ends without one.
+/// Sends a request on a new stream, and returns the answer, or an error message if the answer cannot be decoded. Returns `None`
+/// if no answer arrives.
 async fn exchange(connection: &Connection, request: AgentRequest) -> Option<Result<AgentAnswer, String>> {
     let (mut send, mut recv) = connection.open_bi().await.ok()?;
-    // The write fails if the member has refused the request and stopped reading. Read its answer anyway.
+    // If the member refuses the request and stops reading, this write fails. Ignore that failure, and still read the member's answer.
     if send.write_all(&Json::new(request).into_bytes()).await.is_ok() {
         send.finish().ok();
     }
@@ -118,7 +121,8 @@ async fn exchange(connection: &Connection, request: AgentRequest) -> Option<Resu
     }
 }
 
-/// Answers a member's calls to this node's agent until the connection ends.
+/// Serves agent requests from a member that uses the legacy protocol, until the connection ends. Each request arrives on its own
+/// stream, and is passed to `own`, this node's control actor.
 pub(crate) async fn serve(connection: &Connection, own: &ControlRef) {
     let mut calls = JoinSet::new();
     while let Ok((send, recv)) = connection.accept_bi().await {
@@ -127,7 +131,8 @@ pub(crate) async fn serve(connection: &Connection, own: &ControlRef) {
     }
 }
 
-/// Answers the one request of a stream. Returns `None` if the caller is gone or too slow.
+/// Reads one request from a stream, passes it to this node's control actor, and writes the answer. Returns `None` if the caller
+/// is gone or too slow.
 async fn answer(mut send: SendStream, mut recv: RecvStream, own: ControlRef) -> Option<()> {
     let request =
         match tokio::time::timeout(TRANSFER_TIMEOUT, recv.read_to_end(REQUEST_MAX_BYTES)).await.ok()? {

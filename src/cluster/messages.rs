@@ -17,7 +17,7 @@ use super::hashes::HashCall;
 use super::hashes::chunk::Hashed;
 use super::report_delta::Delta;
 
-/// Largest encoded answer. The largest one is a support bundle, most of which is metrics.
+/// Maximum size of a control actor's encoded answer. The largest real answer is a support bundle, most of which is metrics.
 pub const ANSWER_MAX_BYTES: usize = 4 * 1024 * 1024;
 
 /// What any member can send a control actor. The names of the variants must stay stable.
@@ -32,15 +32,15 @@ pub enum ControlMessage {
     /// Bootstrap a cluster whose only member is the receiving node.
     #[rpc]
     Init(RpcReplyPort<Json<Result<ClusterStatus, ClusterError>>>),
-    /// Take part in a comparison of keys.
+    /// Hash a chunk of keys for the consistency check that compares the members' keys, or store that check's outcome.
     #[rpc]
     Hash(Json<HashCall>, RpcReplyPort<Json<Option<Hashed>>>),
-    /// Report on the node, as edits to an earlier report. The argument is the ID of the earlier report that
+    /// Return the node's status report, encoded as edits to an earlier report. The argument is the ID of the earlier report that
     /// the caller has. Only builds that support cluster version 4 know this call.
     #[rpc]
     Report(Json<Option<u64>>, RpcReplyPort<Json<Delta>>),
-    /// Exchange the newest report on the progress of a continuous backup (a chain). Only builds that support cluster version 5
-    /// know this call.
+    /// Exchange progress reports for the continuous backup (called a chain): the caller sends its own, and gets back the newest.
+    /// Only builds that support cluster version 5 know this call.
     #[rpc]
     Chain(Json<Option<ChainReport>>, RpcReplyPort<Json<Option<ChainReport>>>),
     /// Measure the load of the node's clients. Only builds that support cluster version 5 know this call.
@@ -54,7 +54,7 @@ pub type AgentAnswer = Result<AgentReply, AgentError>;
 /// What a leader answers.
 pub type LeaderAnswer = Result<ForwardReply, ClusterError>;
 
-/// A control call for the leader.
+/// An administrative request that only the leader serves, such as a membership change.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LeaderCall {
     /// The calling member, for the log. It is `None` if the caller is an older build without a control actor.

@@ -23,7 +23,7 @@ use super::messages::ANSWER_MAX_BYTES;
 pub use super::sessions::Session;
 use super::sessions::{Sessions, Subscription};
 
-/// Largest frame of a session: the largest answer and its envelope. A larger one ends the session.
+/// Maximum size of one frame in a session: the largest answer plus space for its envelope. A larger frame ends the session.
 const FRAME_MAX_BYTES: u64 = ANSWER_MAX_BYTES as u64 + 1_024;
 
 /// Time for a new session to become ready, which takes three round trips.
@@ -32,15 +32,16 @@ const SESSION_READY_TIMEOUT_MS: u64 = 5_000;
 /// Longest wait for an actor to stop. It applies to the node server's TCP listener, and to an older session that a new one replaces.
 const ACTOR_END_TIMEOUT_MS: u64 = 1_000;
 
-/// The cookie that `ractor_cluster` asks for. It is no secret: streams are authenticated before they are attached.
+/// The shared cookie that `ractor_cluster` requires for its handshake. It need not be secret, because streams are authenticated
+/// before they reach the node server.
 const COOKIE: &str = "aspen";
 
-/// Which end of a stream this node is. The two ends of a session must differ.
+/// Whether this node opened or accepted a session's stream. The two nodes of a session must be on different sides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
     /// This node opened the stream, and writes first.
     Opener,
-    /// The other node opened it.
+    /// The other node opened the stream.
     Acceptor,
 }
 
@@ -82,8 +83,8 @@ impl NodeServerHandle {
     /// # Errors
     /// If an actor cannot be started, for example because the machine has no address 127.0.0.1.
     pub async fn start(node_id: NodeId, boot: u64) -> Result<Self, SpawnErr> {
-        // This unique name is also used as the server's host name. `ractor_cluster` mistakes a peer for the server itself if
-        // either their names or their host names are equal.
+        // Use this unique name as both the server's name and its host name. Both must be unique, because `ractor_cluster`
+        // mistakes a peer for the server itself if either one matches.
         let name = format!("node-{node_id}-{boot:016x}");
         let mode = Some(NodeConnectionMode::Isolated);
         let server = NodeServer::new(0, COOKIE.to_owned(), name.clone(), name, None, mode)
@@ -98,8 +99,8 @@ impl NodeServerHandle {
         let subscribed =
             server.cast(NodeServerMessage::SubscribeToEvents { id: "aspen".to_owned(), subscription });
         subscribed.map_err(|_| SpawnErr::StartupFailed(AttachError::ServerStopped.into()))?;
-        // Kill the server's children: the listener, and any session that has come through it. Unlink each
-        // first, because the server would restart a listener that ends while it is linked.
+        // Kill the server's children: its unwanted TCP listener, and any session that the listener has accepted. Unlink each
+        // child first, because the server would otherwise restart the listener.
         for child in server.get_children() {
             child.unlink(server.get_cell());
             child.kill_and_wait(Some(Duration::from_millis(ACTOR_END_TIMEOUT_MS))).await.ok();
@@ -107,7 +108,8 @@ impl NodeServerHandle {
         Ok(Self { server, sessions })
     }
 
-    /// The server's actor, to supervise or stop it. All sessions end with it.
+    /// Returns the server's untyped `ractor` handle, for supervising or stopping the server. Stopping the server ends all its
+    /// sessions.
     pub fn cell(&self) -> ActorCell {
         self.server.get_cell()
     }
@@ -141,10 +143,11 @@ impl NodeServerHandle {
         }
     }
 
-    /// The actor with this name on `peer`, while there is a session with it. `M` must be that actor's message type.
+    /// Returns a reference to the actor called `name` on `peer`, or `None` if there is no such actor or no session with `peer`.
+    /// `M` must be that actor's message type.
     pub fn actor<M: Message>(&self, peer: NodeId, name: &str) -> Option<ActorRef<M>> {
-        // A session supervises a proxy for each actor of its peer, so search its children. A lookup through
-        // ractor's process groups would mix up the proxies of different peers.
+        // Search the session's children, which are local proxies for the peer's actors. A lookup through ractor's process groups
+        // would mix up the proxies of different peers.
         let proxies = self.sessions.with(peer)?.get_children();
         proxies.into_iter().find(|proxy| proxy.get_name().as_deref() == Some(name)).map(ActorRef::from)
     }

@@ -52,8 +52,8 @@ pub(crate) async fn compact_files(agent: &Agent, timeout: Duration) -> Result<Fi
     }
 }
 
-/// Makes the node campaign. It begins with a pre-vote, so a leader that a majority still hears from stays the
-/// leader.
+/// Makes the node start an election, and returns the resulting leader and term. The election begins with a pre-vote, so the
+/// current leader stays in place if a majority still hears from it.
 pub(crate) async fn elect(agent: &Agent, timeout: Duration) -> Result<Election, AgentError> {
     let node_id = agent.node_id();
     let stage = agent.dialer.guard().stage();

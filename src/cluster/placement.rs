@@ -1,10 +1,12 @@
 //! Moves the leadership to the voter with the highest `leader_priority`.
 //!
-//! The leader polls the members' reports, and `policy` decides. Priorities have no part in elections, so they never
-//! delay a failover.
+//! The leader polls the members' status reports, and the `policy` module decides whether to transfer the leadership. Elections
+//! ignore priorities, so priorities never delay a failover.
 //!
 //! # Invariants
-//! Only a leader polls, and it polls slowly unless another voter outranks it. A single voter polls nothing.
+//!
+//! Only the leader polls, and it polls slowly unless another voter has a higher priority. A cluster with a single voter does no
+//! polling.
 
 mod policy;
 
@@ -18,24 +20,27 @@ use futures::future::BoxFuture;
 
 use self::policy::{Policy, Poll};
 
-/// Pause between two polls while another voter outranks the leader, and between two checks whether this node leads.
+/// Interval at which this node checks whether it is the leader. The leader also polls the members' reports at this interval
+/// while another voter has a higher priority.
 const POLL_INTERVAL_MS: u64 = 500;
 
-/// Pause between two polls while no leadership transfer is likely. Such a poll is called idle.
+/// Interval at which the leader polls the members' reports while no leadership transfer is likely.
 const IDLE_POLL_INTERVAL_MS: u64 = 2_000;
 
-/// An idle poll, which is made while no transfer is likely, reuses reports up to this age, such as those that the reconciler has
-/// fetched. So the leader notices a changed priority or a returned voter within this age plus `IDLE_POLL_INTERVAL_MS`.
+/// Maximum age of the cached member reports that a poll reuses while no leadership transfer is likely. Other tasks, such as the
+/// membership reconciler, fetch such reports too. The leader thus notices a changed priority or a returned voter within this age
+/// plus `IDLE_POLL_INTERVAL_MS`.
 const IDLE_REPORT_MAX_AGE_MS: u64 = 3_000;
 
-/// While a transfer may be due, a poll reuses the reports that another task has fetched only up to this age.
+/// Maximum age of the cached member reports, fetched by other tasks, that a poll reuses while a leadership transfer may be due.
 const REPORT_MAX_AGE_MS: u64 = 100;
 
 // The policy compares each report with the results of the previous poll, so a reused report must be newer than that poll. Two
 // polls may be only half of `POLL_INTERVAL_MS` apart, because the timer can fire early.
 const _: () = assert!(REPORT_MAX_AGE_MS < POLL_INTERVAL_MS / 2);
 
-/// Transfers the leadership whenever the priorities call for it. Runs until it is dropped.
+/// While this node is the leader, transfers the leadership to a voter with a higher `leader_priority` whenever one is fit to
+/// lead. Runs until the future is dropped.
 pub fn keep<'a>(raft: &'a RaftHandle, services: &'a Services) -> BoxFuture<'a, ()> {
     Box::pin(async move {
         let mut policy = Policy::default();
@@ -79,7 +84,7 @@ fn leadership(raft: &RaftHandle, services: &Services) -> Option<(NodeId, u64, Ve
     })
 }
 
-/// Returns whether `to` has become the leader.
+/// Transfers the leadership to `to`, and logs the result. Returns whether `to` has become the leader.
 async fn transfer(services: &Services, own: NodeId, to: NodeId) -> bool {
     tracing::info!("node {own} transfers the leadership to node {to}, which has a higher leader_priority");
     let reason = match services.transfer.transfer(Some(to)).await {

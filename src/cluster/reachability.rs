@@ -1,6 +1,6 @@
-//! Tracks each member's control connection. For an unreachable member, it records since when and why.
+//! Tracks the connection to each member's control actor. For an unreachable member, records why it is unreachable and since when.
 //!
-//! Because this is known before any call is made, a status request can report a dead member without waiting for a timeout.
+//! A status request can thus report a dead member at once, without calling it and waiting for a timeout.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
@@ -15,7 +15,7 @@ use super::report_delta::Base;
 /// Why a member cannot be called, and since when.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Lost {
-    /// In milliseconds since 1970.
+    /// When the member became unreachable, in milliseconds since 1970.
     pub since_ms: u64,
     pub reason: String,
 }
@@ -29,7 +29,7 @@ pub(crate) struct Reachability {
 #[derive(Default)]
 struct Member {
     connection: Option<Connection>,
-    /// Set while the member is unresponsive, which may be noticed before its connection ends.
+    /// Set while the member is unreachable. An unanswered call can set it while the connection is still open.
     lost: Option<Lost>,
     report_base: Option<Base>,
 }
@@ -47,7 +47,7 @@ impl Reachability {
         open.filter(|connection| connection.close_reason().is_none())
     }
 
-    /// Records a member's new connection. It replaces the older one, even if that has not been seen to end.
+    /// Records a new connection to `peer`. It replaces any older connection, even one that still appears to be open.
     pub fn note_open(&self, peer: NodeId, connection: &Connection) {
         let mut members = self.lock();
         // Drop the closed connections of all members, because they still hold their buffers. A removed member's connection would
@@ -60,15 +60,15 @@ impl Reachability {
         members.insert(peer, Member { connection: Some(connection.clone()), ..Member::default() });
     }
 
-    /// Records that a connection has ended, unless a newer one is open. `idle` is the idle timeout: the
-    /// connection ended at most that long after the member last sent a packet.
+    /// Marks `peer` as unreachable because `connection` has ended, unless a newer connection to `peer` is open. `idle` is the
+    /// idle timeout: a connection ends at most that long after the member's last packet.
     pub fn note_end(&self, peer: NodeId, connection: &Connection, idle: Duration, reason: &str) {
         if self.connection(peer).is_some_and(|newer| newer.stable_id() != connection.stable_id()) {
             return;
         }
         let now_ms = now_ms();
-        // Forget a recorded failure that is more than two idle timeouts old. It had another cause than the end of this
-        // connection, so it must not count as the start of this outage.
+        // Forget a recorded failure that is more than two idle timeouts old. Such a failure is unrelated to the end of this
+        // connection, so its time must not be reported as the start of this outage.
         let was_alive_ms = now_ms.saturating_sub(u64::try_from((idle * 2).as_millis()).unwrap_or(u64::MAX));
         if self.lost(peer).since_ms < was_alive_ms {
             self.note_answer(peer);

@@ -12,18 +12,18 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use serde::{Deserialize, Serialize};
 
-/// A report that needs more edits than this becomes the new base. Writes change about ten numbers of a
-/// report.
+/// If a report differs from the base report by more edits than this, it is sent in full and becomes the new base. For
+/// comparison, client writes change about ten numbers in a report.
 const EDITS_MAX_COUNT: usize = 24;
 
-/// After a base has been used for this many reports, the next report becomes the new base. Otherwise a value that changed once
-/// would be sent as an edit forever.
+/// Maximum number of reports that are encoded as edits to one base report. The next report becomes the new base. Otherwise a
+/// value that changed once would be sent as an edit forever.
 const BASE_USES_MAX_COUNT: u32 = 256;
 
 /// The earlier report to which edits apply. It is sent between nodes, so its JSON must stay stable.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Base {
-    /// A hash of the text, which only the sender computes.
+    /// Identifies this base. It is a hash of `text`, which only the sender computes.
     pub id: u64,
     text: String,
 }
@@ -32,14 +32,14 @@ pub(crate) struct Base {
 /// text that replaces the rest.
 type Edit = (u32, u32, String);
 
-/// A report as edits to an earlier one, which is included if the caller lacks it. The edits are ordered by
-/// chunk. It is sent between nodes, so its JSON must stay stable.
+/// A node's status report, encoded as edits to an earlier report (the base). The base is included only if the receiver lacks it.
+/// The edits are sorted by position. This type is sent between nodes, so its JSON must stay stable.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Delta(Option<Base>, Vec<Edit>);
 
 impl Delta {
-    /// Applies the edits, and returns the report's JSON. `base` is the base whose ID the caller sent. If the
-    /// delta includes a new base, that replaces `base` for this call and the next.
+    /// Rebuilds the report's JSON by applying the edits to `base`, the earlier report whose ID the caller sent. If this delta
+    /// includes a new base report, that is first stored in `base`.
     ///
     /// Returns `None` if there is no base, or if the edits do not fit it.
     pub(crate) fn apply(self, base: &mut Option<Base>) -> Option<String> {
@@ -57,7 +57,7 @@ impl Delta {
     }
 }
 
-/// Encodes a node's reports, and keeps the base that all its callers share.
+/// Encodes this node's status reports as edits to one earlier report, the base. The same base is used for all members that ask.
 #[derive(Default)]
 pub(crate) struct Encoder {
     base: Base,
@@ -65,7 +65,8 @@ pub(crate) struct Encoder {
 }
 
 impl Encoder {
-    /// Encodes a report for a caller that has the base with the ID `known`.
+    /// Encodes the report `text` as edits to the current base report, or makes `text` the new base. The result includes the base
+    /// unless its ID is `known`, the ID of the base that the caller already has.
     pub fn encode(&mut self, text: String, known: Option<u64>) -> Delta {
         self.use_count += 1;
         let edits = edits(&self.base.text, &text)
@@ -79,7 +80,7 @@ impl Encoder {
     }
 }
 
-/// Returns the edits that turn `base` into `text`, or `None` if the two have different numbers of chunks.
+/// Returns the edits that turn `base` into `text`, or `None` if the two have different numbers of comma-separated chunks.
 fn edits(base: &str, text: &str) -> Option<Vec<Edit>> {
     let mut old_chunks = base.split(',');
     let mut edits = Vec::new();

@@ -1,4 +1,4 @@
-//! Tracks the sessions of a node server, and the peer of each.
+//! Tracks the sessions of a `ractor_cluster` node server, and which peer each session leads to.
 //!
 //! Each stream gets a unique label when it is attached to the node server, and the label identifies the stream's session. So a
 //! session's peer is the node that the transport authenticated, whatever name the other end claims. A session without such a
@@ -17,7 +17,7 @@ use tokio::sync::watch;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     Opening,
-    /// Each side knows the other's actors.
+    /// The session can be used: the two nodes have exchanged their lists of actors.
     Ready,
     Ended,
 }
@@ -40,7 +40,7 @@ struct Entry {
     actor: Option<ActorCell>,
 }
 
-/// A session, which ends when this is dropped.
+/// A handle to a `ractor_cluster` session with another node. Dropping the handle ends the session.
 pub struct Session {
     sessions: Sessions,
     pub(crate) label: String,
@@ -62,8 +62,8 @@ impl Sessions {
     pub(crate) async fn end_all_with(&self, peer: NodeId) {
         let stages: Vec<_> = {
             let mut table = self.lock();
-            // Remove the entries of this peer's sessions that have no actor yet. Without an entry, such a session is killed when
-            // it opens.
+            // Remove the entries of this peer's sessions that the node server has not opened yet. When such a session opens, it
+            // has no entry, and so is killed.
             table.by_label.retain(|_, entry| entry.peer != peer || entry.actor.is_some());
             let older = table.by_label.values().filter(|entry| entry.peer == peer);
             older.map(Entry::stop).collect()
@@ -73,7 +73,7 @@ impl Sessions {
         }
     }
 
-    /// The actor of the ready session with a node.
+    /// Returns the actor that runs the ready session with `peer`, if there is such a session.
     pub(crate) fn with(&self, peer: NodeId) -> Option<ActorCell> {
         let table = self.lock();
         let is_ready = |entry: &&Entry| entry.peer == peer && *entry.stage.borrow() == Stage::Ready;
@@ -104,7 +104,7 @@ impl Session {
 
     /// Waits until the session has ended.
     pub async fn ended(&mut self) {
-        // The wait fails if the entry was removed, which also means that the session has ended.
+        // Ignore an error. The wait fails only if the session was removed from the session table, which also means that it has ended.
         self.stage.wait_for(|stage| *stage == Stage::Ended).await.ok();
     }
 }
@@ -113,18 +113,21 @@ impl Drop for Session {
     fn drop(&mut self) {
         let mut table = self.sessions.lock();
         match table.by_label.get(&self.label).and_then(|entry| entry.actor.as_ref()) {
-            // The entry is removed when the node server reports that the session has ended.
+            // Only stop the actor here. The session's table entry is removed later, when the node server reports that the
+            // session has ended.
             Some(actor) => actor.stop(None),
             None => drop(table.by_label.remove(&self.label)),
         }
     }
 }
 
-/// Keeps the table up to date with a node server's events. The node server drops it when it stops.
+/// Receives the node server's session events, and updates the `Sessions` table. The node server drops this value when it stops,
+/// which marks all sessions as ended.
 pub(crate) struct Subscription(pub Sessions);
 
 impl Subscription {
-    /// Updates the entry of an attached session, and kills any other session.
+    /// Applies `update` to the table entry of `session`. If the session has no entry, it did not come from a registered stream,
+    /// and is killed.
     fn update(&self, session: &NodeServerSessionInformation, update: impl FnOnce(&mut Entry)) {
         match self.0.lock().by_label.get_mut(&session.peer_addr) {
             Some(entry) => update(entry),

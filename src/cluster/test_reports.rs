@@ -1,11 +1,12 @@
-//! Reports of a healthy cluster, which tests then break.
+//! Test fixtures: the status reports of a healthy cluster, which tests modify to simulate faults.
 
 use aspen_model::{
     DiskState, DiskStatus, LEADER_PRIORITY_DEFAULT, NodeId, NodeReport, NodeState, NodeView, NodeVitals,
     PathType, PeerPath, Revision, Role,
 };
 
-/// Nodes with IDs from 1 that follow node 1, with direct paths between all of them.
+/// Returns the reports of a healthy cluster with node IDs 1 to `count`. Node 1 is the leader, and all nodes are connected
+/// directly, without a relay.
 pub(crate) fn healthy(count: u64) -> Vec<NodeView> {
     let path = |to| PeerPath {
         node_id: NodeId(to),

@@ -1,8 +1,9 @@
-//! The hash of a chunk of keys at a revision.
+//! Hashes a chunk of consecutive keys and their values at one revision, so that members can compare their data.
 //!
 //! # Invariants
-//! The hash and the end of a chunk depend only on the keys, never on how they are stored or read. Members of different
-//! versions compare them, so both must stay stable.
+//!
+//! A chunk's hash and its end depend only on the keys and values, never on how they are stored or read. Members of different
+//! versions compare both, so both must stay stable.
 
 use aspen_model::response_op::Response;
 use aspen_model::{KeyRange, KeyValue, KvError, NodeId, RangeRequest, Revision};
@@ -11,22 +12,22 @@ use aspen_store::state::query::Query;
 use crc32c::crc32c_append;
 use serde::{Deserialize, Serialize};
 
-/// A chunk ends after this many bytes. At the read rate of the scrub (the periodic check of the disk), a chunk takes longer to
-/// read than a round trip between continents takes.
+/// A chunk ends once this many bytes have been hashed. Chunks are read at the rate of the scrub (the periodic check of the
+/// disk). At that rate, one chunk takes longer than an intercontinental round trip.
 pub(crate) const CHUNK_BYTES: usize = 1024 * 1024;
 
-/// Maximum size of the keys and values that are in memory at a time, unless one key with its value is larger.
+/// Maximum bytes of keys and values that are read into memory at a time for hashing. A single key and value may exceed it.
 const STEP_MAX_BYTES: usize = 128 * 1024;
 
-/// Maximum length of the key prefix that marks the start of a chunk. A complete key may be too long for a
-/// message.
+/// Maximum length of the key prefix that marks the start of a chunk. A prefix is used because a complete key may be too long to
+/// send in a message.
 const START_MAX_BYTES: usize = 4 * 1024;
 
-/// The keys that are to be hashed.
+/// A request to hash one chunk of consecutive keys at a revision.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Chunk {
     pub(crate) caller: NodeId,
-    /// The chunk starts at this key, or at the next key after it.
+    /// The chunk starts at the first key that is greater than or equal to this value.
     pub(crate) from: Vec<u8>,
     pub(crate) revision: Revision,
     /// The log index that the member must have applied before it hashes the chunk.
@@ -51,7 +52,8 @@ pub(crate) struct Digest {
 }
 
 impl Chunk {
-    /// Hashes the chunk in this node's state. The caller must apply a timeout.
+    /// Waits until this node has applied the log up to `index`, and then hashes the chunk. The wait has no limit, so the caller
+    /// must apply a timeout.
     pub(super) async fn hash(&self, reader: &StateReader) -> Result<Hashed, KvError> {
         reader.applied(self.index).await;
         let digest = match self.digest(reader).await {

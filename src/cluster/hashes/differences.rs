@@ -15,7 +15,7 @@ use super::chunk::Hashed;
 /// The members, with their names.
 pub(super) type Names<'a> = BTreeMap<NodeId, Option<&'a str>>;
 
-/// What a comparison has found.
+/// The result of one comparison of the members' keys: which members were fully compared, and which differ.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Outcome {
     /// The members that have hashed every chunk.
@@ -25,7 +25,8 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    /// Adds the hashes of one chunk.
+    /// Adds the members' hashes of one chunk. Records each pair of members whose hashes differ, and removes members without a
+    /// hash from `compared`.
     pub(crate) fn add(&mut self, hashes: &BTreeMap<NodeId, Hashed>) {
         self.compared.retain(|id| hashes.contains_key(id));
         for (one, own) in hashes {

@@ -1,11 +1,12 @@
-//! Decides from the members' reports whether a leader transfers the leadership, and to which voter.
+//! Decides from the members' reports whether the leader should transfer the leadership, and to which voter.
 //!
 //! # Invariants
+//!
 //! - The leadership only moves to a strictly higher priority, so transfers alone never form a cycle.
 //! - The target must have been fit to lead (see `is_fit`) in every poll of the last `STEADY_MS`, all within the current term. If
 //!   the leader has priority 0, `STEADY_AT_ZERO_MS` is enough.
-//! - The pause between repeated transfers to one voter grows, whether the transfers fail or the voter loses the leadership
-//!   again. The one exception is a leader of priority 0, which uses the shortest pause if the last transfer succeeded.
+//! - Repeated transfers to the same voter back off, whether they failed or the voter lost the leadership again. As the one
+//!   exception, a leader with priority 0 uses the shortest pause if the last transfer succeeded.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -16,17 +17,18 @@ use aspen_model::{LEADER_PRIORITY_DEFAULT, NodeId, NodeReport, NodeState, NodeVi
 /// crashes soon after each start.
 const STEADY_MS: u64 = 10_000;
 
-/// Replaces `STEADY_MS` if the current leader has priority 0. It spans three polls.
+/// How long a voter must have been fit to lead if the current leader has priority 0. It is used instead of `STEADY_MS`, and
+/// spans three polls.
 const STEADY_AT_ZERO_MS: u64 = 1_000;
 
-/// Shortest pause between two transfers to the same voter. It doubles with each transfer, because each one
-/// interrupts writes.
+/// Initial pause before another leadership transfer to the same voter. The pause doubles with each transfer, because every
+/// transfer interrupts writes.
 const BACKOFF_MIN_MS: u64 = 15_000;
 
 /// Longest pause between two transfers to the same voter.
 const BACKOFF_MAX_MS: u64 = 600_000;
 
-/// Time without a transfer to a voter after which its backoff starts over.
+/// After this long without a leadership transfer to a voter, the pause between transfers to that voter resets to its minimum.
 const BACKOFF_RESET_MS: u64 = 2 * BACKOFF_MAX_MS;
 
 /// The members' reports, as a leader has just received them.
@@ -50,15 +52,16 @@ impl Poll<'_> {
         self.views.iter().find(|view| view.node_id == node_id)?.report.as_ref()
     }
 
-    /// Returns the voters that have reported a higher priority than the one in `own`.
+    /// Returns the voters whose `leader_priority` is higher than the leader's, with their reports. `own` is the leader's report.
     fn above(&self, own: &NodeReport) -> impl Iterator<Item = (NodeId, &NodeReport)> {
         let own = priority(own);
         let reports = self.voters.iter().filter_map(|voter| Some((*voter, self.report_of(*voter)?)));
         reports.filter(move |(_, report)| priority(report) > own)
     }
 
-    /// Whether the voter that sent `report` could lead now. `committed` is the leader's committed index at the previous poll.
-    /// Comparing with the current index instead would make a voter that keeps up seem to lag under heavy writes.
+    /// Whether the voter that sent `report` could lead now. Among other conditions, it must have applied `committed`, the
+    /// leader's committed index at the previous poll. The current index is not used, because under heavy writes even a healthy
+    /// voter is always slightly behind it.
     fn is_fit(&self, report: &NodeReport, committed: Option<u64>) -> bool {
         let paths = report.peers.iter().filter(|path| path.path_type.is_some());
         let reached = 1 + paths.filter(|path| self.voters.contains(&path.node_id)).count();
@@ -79,7 +82,7 @@ fn is_stopping(report: &NodeReport) -> bool {
     report.vitals.as_ref().is_some_and(|vitals| vitals.is_stopping)
 }
 
-/// What a node remembers of its polls and transfers.
+/// Decides when to transfer the leadership and to which voter, based on earlier polls of the members and earlier transfers.
 #[derive(Default)]
 pub(super) struct Policy {
     /// The term of the previous poll.
@@ -88,7 +91,8 @@ pub(super) struct Policy {
     committed: Option<u64>,
     /// For each voter with a higher priority than the leader's, the time since which it has been fit to lead.
     fit_since: BTreeMap<NodeId, Instant>,
-    /// The recent transfers to each voter. They are kept across terms, because each transfer ends a term.
+    /// The recent leadership transfers to each voter, for backoff. They are kept when the term changes, because every transfer
+    /// changes the term.
     transfers: BTreeMap<NodeId, Transfers>,
 }
 
@@ -114,18 +118,19 @@ impl Policy {
 
         let steady = Duration::from_millis(if priority(own) == 0 { STEADY_AT_ZERO_MS } else { STEADY_MS });
         let allowed = || fit.iter().filter(|(id, _)| !self.is_backing_off(*id, priority(own), now));
-        // Consider only the highest priority, even if its voter has not yet been fit for long enough. A transfer to a lower
-        // priority now would need a second transfer later.
+        // Consider only the voters with the highest priority, even if none of them has been fit for long enough yet.
+        // Transferring to a lower-priority voter now would require a second transfer later.
         let highest = allowed().map(|(_, report)| priority(report)).max()?;
         let successor = allowed().find(|(id, report)| {
-            // Limit the time to the voter's uptime, in case the voter has restarted between two polls.
+            // Cap the time that the voter has been fit to lead at its uptime, in case it restarted between two polls.
             let fit_for = (now - self.fit_since[id]).min(Duration::from_secs(report.uptime_s));
             priority(report) == highest && fit_for >= steady
         });
         successor.map(|(id, _)| *id)
     }
 
-    /// Resets the time for which each voter has been fit to lead, so that each must be fit for the full waiting time again.
+    /// Forgets how long each voter has been fit to lead. Each voter must then stay fit for the full waiting time again before it
+    /// can get the leadership.
     pub fn forget_polls(&mut self) {
         self.fit_since.clear();
     }

@@ -1,15 +1,16 @@
-//! Decides whether a member that is to restart stops now, or whom it waits for.
+//! Decides whether a member that wants to restart may stop now, or which voter it must wait for.
 
 use std::time::Duration;
 
 use aspen_model::{NodeId, NodeReport, NodeState, NodeView, RestartTurn};
 use aspen_service::replica::own_findings::RELOAD_REFUSED;
 
-/// Time that another voter gets to restart and catch up. After that, this node keeps waiting for the voter only if the quorum
-/// needs it, and it has answered at least one poll since this node began to wait.
+/// How long this node waits for another voter to restart and catch up. After that, it keeps waiting only if the quorum needs
+/// that voter, and the voter has answered at least one poll during this node's wait.
 const RETURN_TIMEOUT_MS: u64 = 20_000;
 
-/// Time for a majority to elect a leader. A node briefly has no leader whenever the leader restarts.
+/// How long a voter that is not serving postpones its restart, so that a majority can elect a leader. This is needed because a
+/// node briefly has no leader whenever the leader restarts.
 const ELECTION_TIMEOUT_MS: u64 = 5_000;
 
 /// A voter's state, as the latest poll of its report shows it.
@@ -93,7 +94,8 @@ pub(super) fn decide(own: NodeId, voters: &[Voter]) -> Decision {
     }
 }
 
-/// Whether a member is restarting or waiting to restart, and has not refused its last reload of the settings.
+/// Whether the member in `view` is restarting or waiting to restart, and its settings are valid. They count as valid unless the
+/// member rejected them at its last reload.
 pub(super) fn restarts_with_valid_settings(view: &NodeView) -> bool {
     let Some(vitals) = view.report.as_ref().and_then(|report| report.vitals.as_ref()) else { return false };
     vitals.restart.is_some() && vitals.findings.iter().all(|finding| finding.code != RELOAD_REFUSED)
