@@ -27,9 +27,9 @@ use crate::raft_metrics::View;
 /// Maximum number of log entries by which a learner may lag and still be promoted to a voter.
 const PROMOTION_LAG_MAX_ENTRIES: u64 = 1_000;
 
-/// Whether an embedded node may bootstrap its cluster.
+/// Whether a Hiqlite node that runs inside this process may bootstrap a new cluster.
 pub enum BootstrapPolicy {
-    /// The node bootstraps the cluster when `init` sends this notification.
+    /// The node bootstraps a cluster when this `Notify` is signalled, which `init` does.
     OnInit(Arc<Notify>),
     /// The node never bootstraps a cluster. The string says why.
     Never(String),
@@ -58,7 +58,7 @@ impl HiqliteCluster {
         }
     }
 
-    /// The leader's address, and the cluster as the leader sees it.
+    /// Finds the leader, waiting for an election if necessary. Returns the leader's API address and the cluster view fetched from it.
     async fn leader(&self, deadline: Instant) -> Result<(String, View), ClusterError> {
         let mut view = self.view()?;
         if view.leader().is_none() {
@@ -78,14 +78,14 @@ impl HiqliteCluster {
         Ok(self.leader(deadline).await?.1.membership())
     }
 
-    /// Waits until the node at `addr` accepts the API secret, for at most the timeout of a request. The wait
-    /// is needed because a node that has just started opens its ports last.
+    /// Waits until the Hiqlite node at `addr` answers and accepts the API secret, for at most `REQUEST_TIMEOUT_MS`. Fails at
+    /// once if the secret is rejected. The wait is needed because a starting node opens its ports last.
     async fn await_answer(&self, addr: &str) -> Result<(), CallError> {
         let until = Instant::now() + Duration::from_millis(limits::REQUEST_TIMEOUT_MS);
         let timeout = Duration::from_millis(PING_TIMEOUT_MS);
         loop {
             match self.management.view(addr, timeout).await {
-                // `Refused` also counts: the node accepted the secret, but has no cluster to report on.
+                // `Refused` counts as success too: the node accepted the secret, but has no cluster to report on.
                 Ok(_) | Err(CallError::Refused { .. }) => return Ok(()),
                 Err(CallError::SecretRefused { addr }) => return Err(CallError::SecretRefused { addr }),
                 Err(error) if Instant::now() >= until => return Err(error),
@@ -95,8 +95,8 @@ impl HiqliteCluster {
         }
     }
 
-    /// Waits until a member lags behind the leader's log by at most `PROMOTION_LAG_MAX_ENTRIES`. This avoids promoting a member
-    /// that the leader cannot reach, which would count towards the quorum without ever voting.
+    /// Waits until the member `node_id` is at most `PROMOTION_LAG_MAX_ENTRIES` behind the leader's log. This prevents promoting
+    /// a member that the leader cannot reach, which would count towards the quorum without ever voting.
     async fn await_log(&self, node_id: NodeId, deadline: Instant) -> Result<(), ClusterError> {
         let waited_ms = limits::REQUEST_TIMEOUT_MS;
         let until = deadline.min(Instant::now() + Duration::from_millis(waited_ms));
@@ -156,8 +156,8 @@ impl HiqliteCluster {
         for node_id in voters.difference(&current) {
             self.await_log(*node_id, deadline).await?;
         }
-        // Hiqlite removes any voter that is not listed, so list the current ones too. Those that are to leave
-        // are demoted later, one by one.
+        // Hiqlite removes any voter that is not listed, so list the current voters too. Voters that should leave are demoted
+        // later, one by one.
         let all: Vec<NodeId> = current.union(voters).copied().collect();
         let set = self.management.set_voters(&leader, &all, left(deadline)).await;
         set.map_err(|error| failed(view.node_id(), &error))
@@ -174,7 +174,7 @@ impl HiqliteCluster {
         left_.map_err(|error| failed(node_id, &error))
     }
 
-    /// Refuses a new set of voters unless a majority of them answers a ping.
+    /// Fails unless a majority of `voters`, the proposed new voter set, answers a ping.
     async fn check_quorum(&self, voters: &BTreeSet<NodeId>, view: &View) -> Result<(), ClusterError> {
         let timeout = Duration::from_millis(PING_TIMEOUT_MS);
         let asked = voters.iter().map(async |id| {
@@ -222,7 +222,8 @@ impl HiqliteCluster {
 }
 
 fn deadline() -> Instant {
-    // End the membership change early enough that the reply to its last call can be sent before the client's request times out.
+    // Set the deadline for a membership change a little before the client's request times out. That leaves time to send the
+    // reply after the last call to Hiqlite.
     let timeout_ms = limits::MEMBERSHIP_TIMEOUT_MS - PING_TIMEOUT_MS;
     Instant::now() + Duration::from_millis(timeout_ms)
 }

@@ -1,10 +1,11 @@
-//! The connection to the replicated SQLite, whether this process is a node of the Hiqlite cluster or its client.
+//! The connection to Hiqlite, a replicated SQLite. This process is either a node of the Hiqlite cluster or a client of it.
 //!
 //! Hiqlite's client keeps one connection, to the leader. If that connection breaks within its first ten seconds, the client
-//! notices only at its next write to the connection, and the calls that were in flight never get an answer. To work around this,
+//! notices only when it next writes to the connection. Calls that were in flight then never get an answer. To work around this,
 //! `Link` queries each new leader at once ([`Link::refresh`]), and abandons the calls that were sent to the previous leader.
 //!
 //! # Invariants
+//!
 //! Each call has its own deadline. None relies on Hiqlite's timeouts, which are up to two minutes long.
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,21 +24,21 @@ use super::schema::{NO_TABLES, schema};
 use crate::query::{self, Line, Seen, Wanted};
 use crate::raft_metrics::View;
 
-/// Time for a query that only refreshes the revision that this process reports.
+/// Timeout for the query with which `Link::refresh` updates the store revision that this process reports.
 pub const REFRESH_TIMEOUT_MS: u64 = 500;
 
 /// Number of queries that are sent after a leader change, to make Hiqlite's client notice that its connection to the old leader
 /// is dead. The first two may be written to a dead connection without an error, and the third reveals that it is dead.
 const ROUSING_COUNT: u64 = 4;
 
-/// Pause between two of the queries that `ROUSING_COUNT` counts.
+/// Pause between the queries that are sent after a leader change to detect a dead connection.
 const ROUSING_PAUSE_MS: u64 = 50;
 
-/// Time from the election of another leader until a call to the old one is abandoned. Hiqlite's client
-/// connects to the new leader after a second.
+/// How long a call that was sent to the old leader may still wait after a new leader is elected. The call is then abandoned.
+/// Hiqlite's client takes one second to connect to the new leader.
 const DEPOSED_WAIT_MS: u64 = 2_000;
 
-/// Pause between two reads of this process's own metrics while it waits for a change in them.
+/// Pause between two checks of Hiqlite's Raft metrics while waiting for the cluster's state to change.
 pub(super) const POLL_INTERVAL_MS: u64 = 20;
 
 /// Pause between two attempts of a read or a write.
@@ -56,18 +57,18 @@ pub enum Stage {
     },
     /// The node has a cluster, but cannot use it yet.
     Connecting {
-        /// What is missing.
+        /// Why the cluster cannot be used yet.
         reason: String,
     },
     /// The node is connected, through this client.
     Up(Client),
 }
 
-/// The connection to the Hiqlite cluster, which the store and the cluster controller share.
+/// The connection to the Hiqlite cluster. `HiqliteStore` and `HiqliteCluster` share it.
 pub struct Link {
     /// The node ID that this process reports to its clients.
     pub node_id: NodeId,
-    /// Whether this process is a node of the cluster itself.
+    /// Whether this process runs a Hiqlite node itself, instead of being a client of a remote cluster.
     pub is_embedded: bool,
     stage: watch::Sender<Stage>,
     /// The last view of the cluster that this process has fetched, or the reason why it has none. It is used only if the process
@@ -76,7 +77,8 @@ pub struct Link {
     revision: AtomicU64,
     /// The last known leader. While the cluster has no leader, this is still the previous one.
     led_by: watch::Sender<Option<NodeId>>,
-    /// The current leader's ID, once that leader has answered a query since its election. It is 0 until then.
+    /// The ID of the leader to which the connection is known to work, because that leader has answered a query since its
+    /// election. It is 0 until then.
     reached: AtomicU64,
 }
 
@@ -155,7 +157,8 @@ impl Link {
         }
     }
 
-    /// Waits until the view satisfies `holds`, and returns it. Returns `None` at the deadline.
+    /// Polls this process's view of the cluster until the predicate `holds` returns true, and returns that view. Returns `None`
+    /// at the deadline.
     pub(super) async fn await_view(&self, deadline: Instant, holds: impl Fn(&View) -> bool) -> Option<View> {
         let mut ticks = tokio::time::interval(Duration::from_millis(POLL_INTERVAL_MS));
         let found = async {
@@ -202,9 +205,9 @@ impl Link {
         Err(no_quorum(&reason))
     }
 
-    /// Reads the `wanted` key ranges and the session's last write in one consistent query, and retries until the deadline. A
-    /// linearizable query sees all writes that were acknowledged before it. A stale query is answered locally if this process is
-    /// itself a Hiqlite node.
+    /// Reads the `wanted` key ranges and the last write of `session` in one consistent query, retrying until the deadline. With
+    /// `Consistency::Linearizable`, the query sees all writes that were acknowledged before it. With `Consistency::Stale`, it is
+    /// answered locally if this process is itself a Hiqlite node.
     pub(super) async fn query(
         &self,
         deadline: Instant,
@@ -230,8 +233,8 @@ impl Link {
         }
     }
 
-    /// Updates the leader and the revision that this node reports. After a leader change, it also checks the connection to the
-    /// leader. A failure is not returned: the next read or write reports it.
+    /// Updates the cached leader ID and store revision that this node reports. After a leader change, also sends test queries,
+    /// so that Hiqlite's client notices a dead connection. Errors are not returned, because the next read or write reports them.
     pub async fn refresh(&self) {
         let Stage::Up(client) = self.stage() else { return };
         if let Some(leader) = self.view().ok().and_then(|view| view.leader()) {
@@ -246,8 +249,8 @@ impl Link {
         }
     }
 
-    /// Sends the leader several queries over the current connection, so that the client notices if that
-    /// connection is dead.
+    /// Sends several trivial queries, so that Hiqlite's client notices if its connection is dead. If one succeeds, records that
+    /// `leader` has been reached.
     async fn rouse(&self, client: &Client, leader: NodeId) {
         self.reached.store(0, Ordering::Relaxed);
         let timeout = Duration::from_millis(REFRESH_TIMEOUT_MS);
@@ -261,9 +264,8 @@ impl Link {
         }
     }
 
-    /// Waits for the result of a call, and returns `None` at the deadline. If another node has been the
-    /// leader for `DEPOSED_WAIT_MS`, the call is abandoned with an unknown outcome, because the old leader's
-    /// answer will not arrive.
+    /// Waits for the result of `call`, and returns `None` at the deadline. If the leader changes meanwhile, waits only
+    /// `DEPOSED_WAIT_MS` more and then returns an unknown outcome, because the old leader's answer will not arrive.
     async fn answered<T>(
         &self,
         deadline: Instant,
@@ -284,8 +286,8 @@ impl Link {
         }
     }
 
-    /// Runs the statement of a write once, without retries. Returns the write's revision, or `None` if one of
-    /// the statement's conditions failed.
+    /// Executes a write's SQL statement once, without retries. Returns the write's revision, or `None` if nothing was written
+    /// because a condition in the statement failed.
     pub(super) async fn run(
         &self,
         client: &Client,
@@ -306,7 +308,8 @@ impl Link {
         Ok(revision)
     }
 
-    /// Creates the tables. A second call changes nothing.
+    /// Creates Aspen's SQL tables if they do not exist yet. Some transient failures also return `Ok`, so the tables may still be
+    /// missing afterwards.
     pub(super) async fn make_tables(&self, client: &Client, deadline: Instant) -> Result<(), KvError> {
         let made = timeout_at(deadline, client.batch(schema())).await;
         let made = made.map_err(|_| no_quorum("no leader responded to the request to create the tables"))?;
@@ -344,7 +347,8 @@ async fn query_once(
     query::gather(wanted, lines.map_err(fault)?).ok_or(Fault::NoTables)
 }
 
-/// Pauses before the next attempt. If the deadline leaves no time for one, fails with the last error, `last`.
+/// Sleeps before a retry. If the deadline leaves no time for one, fails instead with an "unavailable" error that quotes `last`,
+/// the reason for the last failure.
 pub(super) async fn pause(deadline: Instant, last: &str) -> Result<(), KvError> {
     let pause = Duration::from_millis(RETRY_PAUSE_MS);
     if Instant::now() + pause >= deadline {

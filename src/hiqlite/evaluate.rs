@@ -1,8 +1,9 @@
-//! Evaluates a transaction against the rows that a query has read. The outcome says which branch runs, what each operation
-//! returns, and which changes must be written.
+//! Evaluates a transaction against rows that were already read from SQLite. The outcome says which branch runs, what each
+//! operation returns, and which changes must be written.
 //!
 //! The outcome is valid only while the keys that were read are unchanged. The SQL statement that writes the changes checks that.
-//! The write's revision is not known in advance, so a reply holds [`PENDING`] in its place until [`settle`] replaces it.
+//! The write's revision is not known in advance, so the reply holds the placeholder [`PENDING`] until [`settle`] fills in the
+//! revision.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +20,8 @@ use super::statement::{Guard, Step};
 use super::unsupported;
 use crate::query::{Found, Seen, Span, Wanted};
 
-/// Maximum number of keys that one range delete removes. Each of them is read first.
+/// Maximum number of keys that one range delete may remove. A larger delete is refused, because every key must be read before it
+/// is deleted.
 const DELETE_MAX_KEYS: usize = 10_000;
 
 /// The placeholder for the revision of a write that is not applied yet.
@@ -34,8 +36,8 @@ pub(super) struct Outcome {
     pub guards: Vec<Guard>,
 }
 
-/// Maps each comparison and operation of a transaction to the key range (span) that is read for it. Each value is an index into
-/// the list of spans.
+/// For each comparison and operation of a transaction, the index of the key range that is read for it, in the list that `wanted`
+/// returns. The index is `None` if the operation needs no read.
 pub(super) struct SpanIndexes {
     compare: Vec<usize>,
     success: Vec<Option<usize>>,
@@ -102,7 +104,8 @@ pub(super) fn wanted(txn: &TxnRequest) -> (Vec<Wanted>, SpanIndexes) {
     });
     let compare = compare.collect();
     let mut of_op = |op: &RequestOp| {
-        // Read extra rows, because earlier operations of the transaction may set or delete some of the keys.
+        // Read `spare` more rows than the operation needs, because earlier operations in the transaction may put or delete some
+        // of the keys.
         let spare = limits::TXN_OPS_MAX_COUNT;
         let (range, rows, bytes_max, keys_only) = match op.request.as_ref()? {
             OneOf::RequestDeleteRange(delete) => {
@@ -121,7 +124,8 @@ pub(super) fn wanted(txn: &TxnRequest) -> (Vec<Wanted>, SpanIndexes) {
     (wanted, SpanIndexes { compare, success, failure })
 }
 
-/// The most keys that one read returns.
+/// Returns the maximum number of keys for one read: the request's `limit`, capped at `RANGE_MAX_KEYS`. A request without a limit
+/// gets that cap.
 pub(super) fn page_keys(request: &RangeRequest) -> usize {
     let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0);
     limit.unwrap_or(usize::MAX).min(limits::RANGE_MAX_KEYS)
@@ -195,12 +199,13 @@ fn holds(compare: &Compare, row: Option<&KeyValue>) -> bool {
     }
 }
 
-/// A key that an earlier operation of the same transaction has changed.
+/// How earlier operations in the same transaction have changed one key.
 #[derive(Default)]
 struct Touched {
-    /// Whether the transaction has deleted the key, so that a later put creates it again.
+    /// Whether the transaction has deleted the key at some point. A later put then creates it as a new key, with a new create
+    /// revision and version.
     is_new: bool,
-    /// The key's latest put in this transaction, or `None` if the key was deleted last.
+    /// The key's latest put in this transaction, or `None` if the latest operation on the key was a delete.
     put: Option<Put>,
 }
 

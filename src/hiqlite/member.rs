@@ -10,27 +10,29 @@ use std::path::{Path, PathBuf};
 
 use super::ticket::Ticket;
 
-/// The file that holds the ticket (the ID and addresses) of the node that owns the directory. The name must stay stable.
+/// The name of the file that stores the ID and addresses (the ticket) of the node that owns the data directory. The name must
+/// stay stable.
 const TICKET_FILE: &str = "node";
-/// The file that exists once the node has been a member. The name must stay stable.
+/// The name of the marker file that is created when the node first becomes a cluster member. The name must stay stable.
 const MEMBER_FILE: &str = "member";
-/// Hiqlite keeps its Raft log here.
+/// The subdirectory of the data directory in which Hiqlite keeps its Raft log.
 const LOG_DIR: &str = "logs";
 /// If this environment variable is `true`, Hiqlite deletes its Raft log at startup.
 const RESET_VARIABLE: &str = "HQL_DANGER_RAFT_STATE_RESET";
 
-/// An embedded node's directory.
+/// An embedded Hiqlite node's data directory, with the files that record which node owns it and whether that node has been a
+/// cluster member.
 #[derive(Clone, Debug)]
 pub struct Membership {
     dir: PathBuf,
-    /// Whether the directory already held this node's ticket before this start.
+    /// Whether the directory already held this node's ID and addresses before this process started.
     pub is_known: bool,
 }
 
 /// Why an embedded node's directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum MemberError {
-    /// The directory's ticket has another node ID or other addresses.
+    /// The directory belongs to a node with a different ID or different addresses.
     #[error(
         "{} belongs to node {found}, not to {given}. The cluster's membership records a node's ID and addresses: start the node with the original ones, or remove it from the cluster and add it again with an empty directory and a new ID",
         dir.display()
@@ -38,9 +40,9 @@ pub enum MemberError {
     Another {
         /// The directory.
         dir: PathBuf,
-        /// The ticket that the directory holds.
+        /// The node ID and addresses that are stored in the directory.
         found: String,
-        /// The ticket of the node that is starting.
+        /// The ID and addresses of the node that is starting.
         given: Ticket,
     },
     /// The directory or one of its files cannot be read or written.
@@ -54,9 +56,11 @@ pub enum MemberError {
 }
 
 impl Membership {
-    /// Checks that the directory holds this node's ticket or no ticket yet. It writes nothing.
+    /// Opens the data directory `dir`, and checks that it does not belong to another node. Any node ID and addresses stored
+    /// there must equal `ticket`. Writes nothing.
     ///
     /// # Errors
+    ///
     /// [`MemberError`].
     pub fn open(dir: &Path, ticket: Ticket) -> Result<Self, MemberError> {
         let path = dir.join(TICKET_FILE);
@@ -77,9 +81,10 @@ impl Membership {
         }
     }
 
-    /// Creates the directory and stores the node's ticket in it, before anything else is written there.
+    /// Creates the data directory and stores the node's ID and addresses in it. Call this before anything else is written there.
     ///
     /// # Errors
+    ///
     /// [`MemberError::Io`].
     pub fn claim(&self, ticket: Ticket) -> Result<(), MemberError> {
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&self.dir);
@@ -92,7 +97,8 @@ impl Membership {
         self.dir.join(MEMBER_FILE).exists()
     }
 
-    /// Whether the node is still a member at this start. A former member that has lost its Raft log is not, and must join again.
+    /// Whether the node can resume as a cluster member: it has been one, and still has its Raft log. If the log is lost, or
+    /// `RESET_VARIABLE` makes Hiqlite delete it, the node must join again.
     pub fn is_still_member(&self) -> bool {
         let has_log = fs::read_dir(self.dir.join(LOG_DIR)).is_ok_and(|mut files| files.next().is_some());
         self.was_member() && has_log && !std::env::var(RESET_VARIABLE).is_ok_and(|reset| reset == "true")

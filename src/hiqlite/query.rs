@@ -2,9 +2,10 @@
 //! statement, so they are consistent with each other.
 //!
 //! # Invariants
-//! The query returns at most the requested rows and bytes of a span, plus one row that shows whether more keys follow. SQLite
-//! allows at most 500 selects in one statement, which is enough for the three lists of a transaction: its comparisons and its
-//! two branches.
+//!
+//! For each key range, the query returns at most the requested rows and bytes, plus one row that shows whether more keys follow.
+//! SQLite allows at most 500 `SELECT`s in one statement. That is enough for one per comparison of a transaction, and one per
+//! operation in its two branches.
 
 use aspen_model::next_key;
 use std::ops::Bound;
@@ -14,11 +15,11 @@ use bytes::Bytes;
 use hiqlite::{Error, Param, Params, Row};
 use uuid::Uuid;
 
-/// Most selects that SQLite takes in one statement.
+/// SQLite's limit on the number of `SELECT`s in one compound statement.
 const SELECTS_MAX_COUNT: usize = 500;
 
-// A statement has one `SELECT` for each comparison of a transaction and for each operation of its two branches. It has two more,
-// for the store's revision and for the session.
+// Check that the query for the largest transaction stays within SQLite's limit. It has one `SELECT` per comparison, one per
+// operation in each of the two branches, one for the store's revision, and one for the session.
 const _: () = assert!(3 * limits::TXN_OPS_MAX_COUNT + 2 <= SELECTS_MAX_COUNT);
 
 const HEAD: i64 = 0;
@@ -32,7 +33,7 @@ pub(super) struct Span {
     pub end: Option<Bytes>,
 }
 
-/// A span to read, with limits on the rows and bytes that it returns.
+/// A key range to read, with limits on the number of rows and bytes returned.
 #[derive(Clone, Debug)]
 pub(super) struct Wanted {
     pub span: Span,
@@ -41,10 +42,10 @@ pub(super) struct Wanted {
     pub keys_only: bool,
 }
 
-/// The rows that were read from one span.
+/// The rows that were read from one key range.
 #[derive(Clone, Debug)]
 pub(super) struct Found {
-    /// The span's first keys in order, as many as fit the limits.
+    /// The first keys of the range with their values, in key order, up to the row and byte limits.
     pub rows: Vec<KeyValue>,
     /// The key range that `rows` covers completely. It is shorter than the requested range if not all rows fit the limits.
     pub covered: Span,
@@ -52,7 +53,7 @@ pub(super) struct Found {
     pub more: bool,
 }
 
-/// A session's last write.
+/// The last write that was applied in a client session, with its stored reply for answering a retry.
 #[derive(Clone, Debug)]
 pub(super) struct LastWrite {
     pub sequence: u64,
@@ -88,7 +89,7 @@ impl Span {
         key >= &self.start[..] && self.end.as_ref().is_none_or(|end| key < &end[..])
     }
 
-    /// Returns the `WHERE` condition that selects the span's keys, and appends its parameters to `params`.
+    /// Returns the SQL `WHERE` condition that selects the keys in this range, and appends its parameters to `params`.
     pub fn condition(&self, params: &mut Params) -> &'static str {
         params.push(Param::Blob(self.start.to_vec()));
         match &self.end {
@@ -196,7 +197,7 @@ pub(super) fn gather(wanted: &[Wanted], lines: Vec<Line>) -> Option<Seen> {
     Some(Seen { revision, forgotten, session, spans })
 }
 
-/// Keeps the rows that fit the limits, and computes the span that they cover.
+/// Keeps the leading rows that fit the row and byte limits in `wanted`, and computes the key range that those rows cover completely.
 fn found(wanted: &Wanted, mut rows: Vec<(Bytes, Option<KeyValue>)>) -> Found {
     rows.sort_by(|(a, _), (b, _)| a.cmp(b));
     let fit = rows.iter().take(wanted.rows_max_count).take_while(|(_, row)| row.is_some()).count();

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use aspen_model::{BackendAddresses, Member, MembershipChanged, NodeId, Role};
 use serde::Deserialize;
 
-/// A leader that no majority has answered for this long no longer counts as the leader. The value is the longest election
-/// timeout of an external Hiqlite cluster, which Aspen uses as a client.
+/// How long a Hiqlite leader may go without an answer from a majority before Aspen stops treating it as the leader. The value
+/// equals the longest election timeout of a remote Hiqlite cluster, which Aspen uses as a client.
 pub const QUORUM_LOST_AFTER_MS: u64 = 3_000;
 
 /// One Hiqlite node's view of its cluster.
@@ -72,8 +72,8 @@ impl View {
         self.current_term
     }
 
-    /// The leader that the node knows. Returns `None` if the node itself leads but has lost contact with a
-    /// majority.
+    /// Returns the ID of the leader that this node knows of, if any. Also returns `None` if this node claims to be the leader,
+    /// but no majority has answered it for `QUORUM_LOST_AFTER_MS`.
     pub fn leader(&self) -> Option<NodeId> {
         let is_deserted = self.current_leader == Some(self.id)
             && self.millis_since_quorum_ack.is_some_and(|ms| ms > QUORUM_LOST_AFTER_MS);

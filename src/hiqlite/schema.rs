@@ -14,21 +14,23 @@
 
 use aspen_model::limits::{SESSION_REPLIES_MAX_BYTES, SESSIONS_MAX_COUNT};
 
-/// The step that sets `key` to `operand`, with the lease ID `number`. These three names are columns of the view `aspen_steps`.
-/// The values of all `STEP_` constants must stay stable.
+/// The `kind` value for a put in the view `aspen_steps`. In such a row, the column `key` is the key, `operand` is the value, and
+/// `number` is the lease ID. The values of all `STEP_` constants must stay stable.
 pub(super) const STEP_PUT: i64 = 1;
-/// Deletes the keys from `key` up to but excluding `operand`.
+/// The `kind` value for a range delete in the view `aspen_steps`. It deletes the keys from the column `key` up to but excluding
+/// the column `operand`.
 pub(super) const STEP_DELETE: i64 = 2;
-/// Deletes `key` and all keys after it.
+/// The `kind` value for an open-ended delete in the view `aspen_steps`. It deletes the key in the column `key` and all keys after it.
 pub(super) const STEP_DELETE_FROM: i64 = 3;
-/// The step that stores a write's reply in its session. `key` is the session's ID, `number` is the write's sequence number, and
-/// `operand` is the reply.
+/// The `kind` value in the view `aspen_steps` for storing a write's reply in its client session. In such a row, the column `key`
+/// is the session ID, `number` is the write's sequence number, and `operand` is the reply.
 pub(super) const STEP_SESSION: i64 = 4;
 
-/// Maximum number of sessions that remain after the trigger has forgotten the oldest ones.
+/// When client sessions exceed their limits, an SQL trigger deletes the oldest ones until at most this many remain.
 const SESSIONS_KEPT_COUNT: u64 = SESSIONS_MAX_COUNT / 10 * 9;
 
-/// Maximum total size of the replies that remain after the trigger has forgotten the oldest sessions.
+/// When client sessions exceed their limits, an SQL trigger deletes the oldest ones until their stored replies take at most this
+/// many bytes.
 const SESSION_REPLIES_KEPT_BYTES: u64 = SESSION_REPLIES_MAX_BYTES / 10 * 9;
 
 /// The text in SQLite's error message that shows that the tables have not been created.

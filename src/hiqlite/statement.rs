@@ -1,5 +1,5 @@
-//! Builds the SQL statement of a write. The statement applies the write's steps only if the keys from which
-//! they were computed are unchanged.
+//! Builds the single SQL statement that applies a write's puts and deletes. The statement changes nothing if the keys that were
+//! read to compute the write have changed since.
 
 use aspen_model::{KvError, Session};
 use bytes::Bytes;
@@ -15,7 +15,7 @@ pub(super) enum Step {
     Delete(Span),
 }
 
-/// The condition that the keys of a span have not changed since they were read.
+/// A precondition of a write: the keys in one range have not changed since they were read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Guard {
     span: Span,
@@ -33,7 +33,9 @@ impl Guard {
     }
 }
 
-/// Builds the statement. It returns one row with the revision for each step, or no row if a condition fails.
+/// Builds the SQL statement that applies `steps` and stores the session's reply, if all `guards` hold and the session allows the
+/// write. When executed, the statement returns one row per step, each with the write's revision. It returns no rows if a
+/// condition fails.
 pub(super) fn statement(
     steps: &[Step],
     guards: &[Guard],

@@ -39,8 +39,8 @@ impl HiqliteStore {
         let deadline = deadline();
         let blind = evaluate::blind(txn);
         let mut query_first = blind.is_none();
-        // Set to the write's deadline once an attempt has had an unknown outcome. From then on, any error is reported as an
-        // unknown outcome, because that attempt may have been applied.
+        // Becomes `Some(deadline)` once an attempt has had an unknown outcome. From then on, any error is reported as an unknown
+        // outcome, because that attempt may have been applied.
         let mut in_doubt = None;
         loop {
             let prepared = match (&blind, query_first) {
@@ -79,8 +79,8 @@ impl HiqliteStore {
         }
     }
 
-    /// Reads the keys that the transaction depends on. Returns the outcome to write, or the reply if nothing
-    /// must be written.
+    /// Reads the keys that the transaction depends on, and evaluates it. Returns the changes that must be written, or the final
+    /// reply if the transaction changes nothing or was already applied.
     async fn prepare(
         &self,
         session: Option<&Session>,
@@ -99,8 +99,8 @@ impl HiqliteStore {
         }
         let outcome = evaluate::run(txn, &span_indexes, &seen)?;
         if outcome.steps.is_empty() {
-            // The transaction changes nothing, so its reply is not stored in the session, and a retry may
-            // read newer data.
+            // The transaction changes nothing, so reply without writing. The reply is thus not stored in the session, and a
+            // retry may read newer data.
             return Ok(Prepared::Done(outcome.reply(seen.revision)));
         }
         Ok(Prepared::Send(outcome))
@@ -141,7 +141,7 @@ fn page(Found { mut rows, more, .. }: Found) -> RangeResponse {
     RangeResponse { kvs: rows, more, ..RangeResponse::default() }
 }
 
-/// An evaluated write: either its final reply, or the outcome that must still be written.
+/// The result of evaluating a write: its final reply if nothing must be written, or else the changes to send to Hiqlite.
 enum Prepared {
     Done(Reply),
     Send(Outcome),
@@ -208,7 +208,8 @@ fn doubt(in_doubt: Option<Instant>, error: KvError) -> KvError {
     in_doubt.map_or(error, unknown)
 }
 
-/// A single put or delete is run as a transaction with one operation. This extracts that operation's outcome from the transaction's.
+/// Extracts the result of a transaction's only operation. This is needed because a single put or delete is run as a transaction
+/// with one operation.
 fn alone(outcome: Option<ReplyOutcome>) -> Option<ReplyOutcome> {
     let Some(ReplyOutcome::Txn(txn)) = outcome else { return outcome };
     match txn.responses.into_iter().next()?.response? {

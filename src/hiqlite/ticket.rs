@@ -1,7 +1,7 @@
-//! The ticket that identifies an embedded node to the cluster that it is to join: its ID and its two
-//! addresses.
+//! The ticket that identifies an embedded Hiqlite node when it is added to a cluster. It consists of the node's ID, Raft address
+//! and API address.
 //!
-//! A ticket is not a secret. A node is admitted by the cluster's secrets, which both sides already have.
+//! A ticket is not a secret. The node is authenticated by the cluster's shared secrets, which both sides already have.
 
 use std::net::SocketAddr;
 use std::str::FromStr;
@@ -17,9 +17,9 @@ const PREFIX: &str = "hiqlite:";
 pub struct Ticket {
     /// The node's ID.
     pub node_id: NodeId,
-    /// Where it listens for the other nodes.
+    /// The address on which the node listens for Raft traffic from the other nodes.
     pub raft_addr: SocketAddr,
-    /// Where it listens for clients and management.
+    /// The address on which the node listens for clients and management calls.
     pub api_addr: SocketAddr,
 }
 
