@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 /// not a member.
 pub const RETURNS_WITHIN_MS: u64 = 24 * 60 * 60 * 1_000;
 
-/// For a machine that has had its old ID removed in order to rejoin under a new one, returns whether it rejoins as a voter.
-/// Returns `None` if it has not asked for that removal within the last `RETURNS_WITHIN_MS`.
+/// Returns whether a machine that is rejoining under a new node ID should become a voter. A machine is rejoining if it asked for
+/// its old ID to be removed within the last `RETURNS_WITHIN_MS`. Returns `None` otherwise.
 pub fn returns_to_vote(machine: &Machine, now_ms: u64) -> Option<bool> {
     let is_recent = now_ms.saturating_sub(*machine.healed_at_ms.last()?) < RETURNS_WITHIN_MS;
     machine.returns_to_vote.filter(|_| is_recent)
@@ -26,25 +26,26 @@ pub fn returns_to_vote(machine: &Machine, now_ms: u64) -> Option<bool> {
 /// Why a machine asks its cluster for a new node ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Cause {
-    /// It has no log: it is new, or was wiped.
+    /// The machine has no Raft log: it is new, or its data directory was wiped.
     Empty,
-    /// Its files are corrupt.
+    /// The machine's data files are corrupt.
     Corrupt,
-    /// Its data directory is outdated: it has no record of a process start, a vote or a committed entry that members have seen.
+    /// The machine's data directory was rolled back to an older state. It lacks a process start, a vote or a committed entry
+    /// that other members have already seen from this machine.
     RolledBack,
-    /// Its data directory was written by a node with a different node key.
+    /// The machine's data directory was written by a node with a different node key.
     NewKey,
-    /// It receives no messages from a leader, so its ID may have been removed from the cluster.
+    /// The machine receives no messages from a leader, so its node ID may have been removed from the cluster.
     NoLeader,
-    /// A member is still in contact with another process that uses this machine's node ID. The machine needs no new ID, and only
-    /// asks whether it runs on a copy of that process's data directory. Releases before 0.1.5 cannot decode this variant, and do
-    /// not answer.
+    /// A member is still in contact with another process that uses this machine's node ID. The machine needs no new ID. It only
+    /// asks whether its own data directory is a copy of that other process's. Releases before 0.1.5 cannot decode this variant,
+    /// and do not answer.
     Disputed,
 }
 
 impl Cause {
-    /// Whether a machine with this cause could be a copy of another node. That requires a data directory that was written under
-    /// the machine's own key. Only such a machine is ever refused as a copy.
+    /// Whether a machine with this cause could be running on a copy of another node's data directory. That is possible only if
+    /// the directory was written under the machine's own node key. Only such a machine is ever refused as a copy.
     pub(crate) fn may_be_copy(self) -> bool {
         matches!(self, Self::Corrupt | Self::RolledBack | Self::NoLeader | Self::Disputed)
     }
@@ -63,18 +64,20 @@ impl fmt::Display for Cause {
     }
 }
 
-/// What a machine can still read in its data directory.
+/// The old identity and last committed entry of a machine that asks for a new node ID, as far as it can still read them from its
+/// data directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Held {
-    /// The data directory's node ID, and its incarnation: the random number that was generated with the directory.
+    /// The node ID stored in the data directory, and the directory's incarnation: a random number that was generated when the
+    /// directory was created.
     pub owner: Option<(NodeId, u64)>,
-    /// The last entry that it knows to be committed.
+    /// The last Raft log entry that the machine knows to be committed.
     pub committed: Option<LogId>,
 }
 
 impl Held {
-    /// Marks the machine as diverged: it holds writes that its cluster lacks. To signal that, the committed index is set to
-    /// `u64::MAX`, so that a leader of any release finds the entry missing from its own log.
+    /// Returns a copy that says that the machine holds writes which its cluster lacks. This is encoded by setting the committed
+    /// index to `u64::MAX`, so that a leader of any release finds that entry missing from its own log.
     #[must_use]
     pub fn diverged(self) -> Self {
         let unknown = LeaderIdOf::<TypeConfig> { term: 0, node_id: NodeId(0) };
@@ -86,20 +89,21 @@ impl Held {
 /// A machine's request for a new node ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Application {
-    /// The machine's key, and the incarnation (random ID) of the data directory that it will have under the new node ID.
+    /// The machine's public key, and the incarnation (random ID) of the new data directory that it will use under the new node ID.
     pub joiner: Joiner,
     /// Why the machine needs a new node ID.
     pub cause: Cause,
-    /// What the machine can still read in its data directory.
+    /// The machine's old node ID and last committed entry, as far as it can still read them from its data directory.
     pub held: Held,
-    /// The random ID of the process that sends this request. It is set only if the process still runs under the old node ID, and
-    /// a member refuses it because its data directory was rolled back or copied.
+    /// The random ID of the sending process, if a member has refused that process because its data directory was rolled back or
+    /// copied. It is set only while the process still runs under the old node ID.
     pub refused_boot: Option<u64>,
     /// Whether the machine's setting `healing` is off, so that it must not rejoin automatically after it has lost its data.
     pub forbids_healing: bool,
 }
 
-/// A request for a new node ID, as a member forwards it to the leader after checking the machine's key and hashing its secrets.
+/// A machine's request for a new node ID, in the form that a member forwards to the leader. The member has already checked the
+/// machine's key and hashed its secrets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApplyCall {
     /// The machine's request for a new node ID.
@@ -112,21 +116,23 @@ pub struct ApplyCall {
     /// The machine's last committed entry, with the hash of its log up to that entry. It is `None` if the machine cannot read
     /// its state, or runs release 0.1.3.
     ///
-    /// A running node that reports writes which its cluster lacks sends the last entry of its log instead. Release 0.1.4 ignores
-    /// that entry.
+    /// If a running node reports that it holds writes which its cluster lacks, this is the last entry of its log instead.
+    /// Release 0.1.4 ignores that entry.
     #[serde(default)]
     pub position: Option<Position>,
 }
 
 impl ApplyCall {
-    /// The machine's last committed entry, which the leader's history must contain. It includes the hash if one was sent for that entry.
+    /// Returns the machine's last committed log entry, which the leader's history must contain. The result includes the hash of
+    /// the log up to that entry, if the machine sent one.
     pub fn committed(&self) -> Option<Position> {
         let log_id = self.application.held.committed?;
         Some(self.position.filter(|position| position.log_id == log_id).unwrap_or(log_id.into()))
     }
 
-    /// If a running node reports writes that its cluster may lack, returns its last log entry, with the hash of the log up to
-    /// that entry. Returns `None` for a machine that cannot start Raft, because such a machine may not know all its entries.
+    /// Returns the sender's last log entry, with the hash of its log up to that entry. This applies only to a running node which
+    /// reports that it may hold writes that its cluster lacks. Returns `None` otherwise, because a machine that cannot start
+    /// Raft may not know all its entries.
     pub fn whole_history(&self) -> Option<Position> {
         let Application { cause, held, .. } = self.application;
         let runs = matches!(cause, Cause::NoLeader | Cause::RolledBack | Cause::Disputed);
@@ -137,22 +143,23 @@ impl ApplyCall {
 /// The leader's answer to a machine's request for a new node ID.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Decision {
-    /// The machine gets a new ID, and the removal of any old ID is committed. The machine moves its old files to `set-aside/`,
-    /// and then joins like any node with a ticket.
+    /// The machine gets a new node ID. If it had an old ID, the removal of that ID is already committed. The machine moves its
+    /// old files to `set-aside/`, and then joins like any node with a join ticket.
     Admitted {
         /// Its new ID.
         node_id: NodeId,
-        /// Whether the machine must join with the ticket that it presented. Otherwise it uses the random secret of its request.
+        /// Whether the machine must join with the join ticket that it presented. Otherwise it joins with the random secret that
+        /// it generated for this request.
         by_ticket: bool,
     },
     /// The machine is a member, and needs no new ID.
     Member,
     /// An operator has removed the machine, so its key is refused. The value is the node ID that it had.
     Barred(NodeId),
-    /// The machine is not in the voters' configured member lists, and has no ticket that admits it. The value is its former node
-    /// ID, if it was a member.
+    /// The machine is refused, because the voters' configured member lists do not include it and it has no valid join ticket.
+    /// The value is its former node ID, if it was a member.
     NotDeclared(Option<NodeId>),
-    /// The machine cannot be admitted yet, and applies again.
+    /// The machine cannot be admitted yet, and should ask again later.
     Wait {
         /// Why the machine must wait.
         reason: String,
@@ -161,11 +168,11 @@ pub enum Decision {
     },
     /// The machine holds committed writes that the cluster lacks.
     Diverged,
-    /// The machine has reported that it holds writes which the cluster lacks. But the leader has committed every entry of the
-    /// machine's log, so nothing is missing.
+    /// The machine reported that it holds writes which the cluster lacks, but that report was wrong. The leader has committed
+    /// every entry in the machine's log.
     SameHistory,
-    /// The machine is a copy of a running node: another process has answered under its ID since it sent its request. Releases
-    /// before 0.1.5 cannot decode this variant, and send their request again.
+    /// The machine is a copy of a running node: since its request was sent, another process has answered under the same node ID.
+    /// Releases before 0.1.5 cannot decode this variant, and send their request again.
     Copy,
 }
 
@@ -178,14 +185,14 @@ pub enum Answer {
     Cluster {
         /// Its cluster.
         cluster_id: ClusterId,
-        /// Whether it can reach a leader.
+        /// Whether the answering node can reach a leader.
         has_leader: bool,
         /// Whether the cluster has ever admitted the caller's key.
         knows_caller: bool,
     },
-    /// The leader's decision, with the members if the caller is admitted.
+    /// The leader's decision. If the asking machine is admitted, the list holds the cluster's members.
     Decided(Decision, Vec<Peer>),
-    /// The leader has not decided.
+    /// No decision was obtained from the leader, because of this error.
     Failed(ClusterError),
 }
 

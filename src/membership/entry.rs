@@ -51,25 +51,25 @@ pub const STATE_LABEL: &str = " (state: ";
 /// A machine's progress towards being a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum State {
-    /// It checks or repairs its data directory.
+    /// The machine is checking or repairing its data directory.
     Examining,
     /// The machine presents its join ticket to the members, to be assigned a node ID.
     Redeeming,
-    /// It looks for a cluster, or waits to be added to one.
+    /// The machine is looking for a cluster, or waiting to be added to one.
     Seeking,
-    /// It forms a cluster with the other initial members.
+    /// The machine is forming a new cluster with the other initial members.
     Bootstrapping,
-    /// It asks its cluster for a new ID.
+    /// The machine is asking its cluster for a new node ID.
     Applying,
-    /// It has an ID, and asks to be added.
+    /// The machine has a node ID, and is asking to be added to the membership.
     Joining,
-    /// It is a member, as far as it knows.
+    /// The machine is a member of its cluster, as far as it knows.
     #[default]
     Member,
 }
 
 impl State {
-    /// The word that the log and the status show.
+    /// Returns the state's name, as the node's log and status show it.
     pub fn name(self) -> &'static str {
         match self {
             Self::Examining => "examining",
@@ -105,7 +105,7 @@ enum Phase {
     Started(Box<Running>),
 }
 
-/// What all phases share.
+/// The data that the state machine keeps across all startup phases, including the actions to return from the current step.
 struct Context {
     settings: Settings,
     /// The random number that will identify this machine's next data directory.
@@ -133,13 +133,13 @@ impl Entry {
         Self { cx, phase: Phase::Idle }
     }
 
-    /// Its state after the last step.
+    /// Returns the machine's progress towards being a member, as of the last `step`.
     pub fn state(&self) -> State {
         self.cx.state
     }
 
-    /// Returns the answer to nodes that poll this node's host name while it has no ID. The answer says whether this node may
-    /// bootstrap a cluster. `None` means that their polls are rejected.
+    /// Returns what this node answers when another node polls its host name before it has a node ID. The answer says whether
+    /// this node may bootstrap a cluster. `None` means that such polls are rejected.
     pub fn affiliation(&self) -> Option<Affiliation> {
         match &self.phase {
             Phase::Opened(newcomer) => newcomer.affiliation(&self.cx),
@@ -147,7 +147,7 @@ impl Entry {
         }
     }
 
-    /// Takes one event. `now` is the time on a monotonic clock.
+    /// Handles one event, and returns the actions that the driver must carry out, in order. `now` is the time on a monotonic clock.
     pub fn step(&mut self, now: Duration, event: Event) -> Vec<Action> {
         let cx = &mut self.cx;
         cx.now = now;

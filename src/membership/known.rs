@@ -38,7 +38,7 @@ use crate::members::Members;
 pub struct KnownNodes {
     own: (NodeId, PublicKey),
     declared: BTreeMap<NodeId, NodeInfo>,
-    /// The keys that were declared in the setting `peers`, and not at runtime.
+    /// The keys of the peers that were declared in the setting `peers`, as opposed to those declared at runtime.
     configured: BTreeSet<PublicKey>,
     /// The keys that the settings declare as members. Their machines may ask the cluster for a node ID, whatever ID their
     /// entries in `peers` name.
@@ -47,17 +47,18 @@ pub struct KnownNodes {
     members: Members,
     /// The membership that another member has reported, if it is newer than the one in this node's log.
     vouched: Members,
-    /// A membership that this node once signed but that its log lacks, as after a rollback. A newer membership that one of those
-    /// members reports replaces it.
+    /// A membership that this node once signed for a peer, but that its own log lacks, for example after its data directory was
+    /// rolled back. It is replaced if one of its members reports a newer membership.
     lost: Members,
-    /// Keys that were admitted only through a reported membership, and that a newer report omits. They are disconnected when the
-    /// log's membership is next set.
+    /// Keys that wait to be disconnected by the next `set_members`. Each was admitted only through a membership that a peer
+    /// reported, and a newer report omits it.
     lapsed: BTreeSet<PublicKey>,
-    /// All keys that this node has known as members, so that a removed one stays out. The one that left first comes first.
+    /// The keys of all nodes that this node has known as members, kept so that a removed member is not admitted again. They are
+    /// ordered by when they left, earliest first.
     past_members: Vec<PublicKey>,
     /// The keys of removed members, as last read from the replicated state. It is `None` until the state has a cluster.
     former: Option<BTreeSet<PublicKey>>,
-    /// Whether the state had applied the membership in `members` when it reported the removed members in `former`.
+    /// Whether `former` is up to date: it was read after the replicated state had applied the membership in `members`.
     is_former_current: bool,
 }
 
@@ -73,7 +74,7 @@ pub struct Dismissed {
 }
 
 impl KnownNodes {
-    /// Begins without any known node. The ID and the key are this node's own.
+    /// Creates an empty set of known nodes. `node_id` and `public_key` are this node's own.
     pub fn new(node_id: NodeId, public_key: PublicKey) -> Self {
         Self {
             own: (node_id, public_key),
@@ -90,10 +91,11 @@ impl KnownNodes {
         }
     }
 
-    /// Admits a node that an operator names now. Its addresses replace those of an earlier declaration.
+    /// Admits `peer`, a node that an operator has declared at runtime. Its addresses replace those of an earlier declaration.
     ///
     /// # Errors
-    /// [`DeclareError`] if the ticket contradicts what is known.
+    ///
+    /// [`DeclareError`] if the peer's ID or key conflicts with this node's or with a known node's.
     pub fn declare(&mut self, peer: Peer) -> Result<(), DeclareError> {
         self.check(&peer)?;
         let Peer { node_id, info } = peer;
@@ -105,10 +107,11 @@ impl KnownNodes {
         Ok(())
     }
 
-    /// Whether a node could be declared.
+    /// Checks whether `peer` could be declared, without declaring it.
     ///
     /// # Errors
-    /// [`DeclareError`] if the ticket contradicts what is known.
+    ///
+    /// [`DeclareError`] if the peer's ID or key conflicts with this node's or with a known node's.
     pub fn check(&self, peer: &Peer) -> Result<(), DeclareError> {
         let (own_id, own_key) = self.own;
         let (node_id, given) = (peer.node_id, peer.info.public_key);
@@ -126,8 +129,8 @@ impl KnownNodes {
         self.declared.remove(&node_id);
     }
 
-    /// Returns the key of a declared node if [`Self::forget`] would keep that node out, because it is neither a member nor in
-    /// the settings.
+    /// Returns the key of the declared node `node_id`, if that node is neither a member nor in the setting `peers`. Only for
+    /// such a node does [`Self::forget`] end its admission.
     pub fn removable(&self, node_id: NodeId) -> Option<PublicKey> {
         let key = self.declared.get(&node_id)?.public_key;
         (!self.is_member(&key) && !self.configured.contains(&key)).then_some(key)
@@ -160,19 +163,20 @@ impl KnownNodes {
         let mut dismissed = self.undeclare(before.difference(&after).copied().collect());
         self.remember_members(&Vec::from_iter(after));
         dismissed.keys.extend(self.replace_lost(Members::default()));
-        // Only a membership that includes this node overrides declared peers. A new node first replays older memberships, and
-        // its declarations are newer than those.
+        // Declared peers that contradict the membership are dropped only if the membership includes this node. A new node first
+        // replays older memberships, which must not override its more recent declarations.
         if is_member {
             self.undeclare_contradictions(&mut dismissed);
         }
         dismissed
     }
 
-    /// Takes the removed members' keys from the replicated state, oldest removal first, and drops their declarations as peers. Call it
-    /// once the state has applied the membership of the last [`Self::set_members`].
+    /// Records `former`, the keys of the removed members in the replicated state (oldest removal first), and drops the peer
+    /// declarations of those keys. Call this once the state has applied the membership that was last passed to
+    /// [`Self::set_members`].
     ///
-    /// After a snapshot, `former` may have keys that this node never knew as members. Keys that were in the previous call are skipped,
-    /// so a removed node that an operator has declared again stays admitted.
+    /// After a snapshot, `former` may have keys that this node never knew as members. Keys that were also in the previous call
+    /// are skipped, so a removed node that an operator has declared again stays admitted.
     pub fn set_former_members(&mut self, former: &[PublicKey]) -> Dismissed {
         let before = self.former.replace(former.iter().copied().collect()).unwrap_or_default();
         self.is_former_current = self.members.log_id.is_some();
@@ -186,8 +190,9 @@ impl KnownNodes {
         self.undeclare(declared.filter(|key| new.contains(key)).collect())
     }
 
-    /// Adopts the membership that the member `by` has reported, if it is newer than all known ones, and returns whether it did.
-    /// A node that knows of no cluster also accepts reports from its declared peers, because it has no other source.
+    /// Adopts `members`, a membership that the member `by` has reported, if it is newer than all known memberships. Returns
+    /// whether it was adopted. A node that knows no membership yet also accepts reports from its declared peers, because it has
+    /// no other source.
     pub fn vouched(&mut self, by: NodeId, members: Members) -> bool {
         self.info(by).map(|info| info.public_key).is_some_and(|key| self.vouched_by_key(&key, members))
     }
@@ -214,12 +219,12 @@ impl KnownNodes {
         true
     }
 
-    /// Records that the node with `key` still runs as `node_id`. If this node's log agrees, a reported membership that gives the
-    /// key another ID is dropped.
+    /// Notes that the node with `key` still runs as `node_id`. If this node's log agrees, but a membership that a peer has
+    /// reported gives the key another ID, that report is dropped.
     ///
-    /// Such a report may come from nodes on copied data directories, as in a test of a restore, and would keep an intact member
-    /// out permanently. If the report was true, it arrives again, because a refused node presents the memberships that members
-    /// have signed for it.
+    /// Such a report may come from nodes that run on copied data directories, as in a restore test. It would keep the real
+    /// member out permanently. Dropping a true report does no harm: a refused node presents the memberships that members have
+    /// signed for it, so the report arrives again.
     pub fn note_running(&mut self, node_id: NodeId, key: &PublicKey) {
         if id_among([&self.members.nodes], key) == Some(node_id) && self.admitted(key) != Some(node_id) {
             self.lapsed.extend(std::mem::take(&mut self.vouched).keys());
@@ -233,16 +238,18 @@ impl KnownNodes {
 
     /// The ID of the node with this key, if it is admitted.
     pub fn admitted(&self, key: &PublicKey) -> Option<NodeId> {
-        // A key can join again under another ID, and what a member has reported is newer than this node's log.
+        // A key can join again under another ID, so the order matters. A membership that a peer has reported comes first,
+        // because it is newer than this node's log.
         id_among([&self.vouched.nodes, &self.members.nodes, &self.lost.nodes, &self.declared], key)
     }
 
-    /// The key of a known node, with the addresses that came with it.
+    /// Returns the key and the addresses of the known node `node_id`, as a membership or a peer declaration lists them.
     pub fn info(&self, node_id: NodeId) -> Option<&NodeInfo> {
         self.recorded_info(node_id).or_else(|| self.lost.nodes.get(&node_id))
     }
 
-    /// The key and the addresses of each node as declared, as logged and as reported by members. A node may occur several times.
+    /// Returns the key and the addresses of every declared peer, every member in this node's log, and every member that a peer
+    /// has reported. A node may occur several times.
     pub fn infos(&self) -> impl Iterator<Item = &NodeInfo> {
         self.declared.values().chain(self.members.nodes.values()).chain(self.vouched.nodes.values())
     }
@@ -271,7 +278,7 @@ impl KnownNodes {
         &self.members
     }
 
-    /// Whether the key is a member's, and not only declared.
+    /// Whether the key belongs to a member. A node that is only declared as a peer does not count.
     pub fn is_member(&self, key: &PublicKey) -> bool {
         self.members.has_key(key) || self.vouched.has_key(key) || self.lost.has_key(key)
     }
@@ -286,12 +293,13 @@ impl KnownNodes {
         self.members.log_id.is_some() && self.ids().is_empty() && !self.was_member(key)
     }
 
-    /// Like [`Self::admitted`], but ignores a membership that this node has signed and its log lacks. That may never have been committed.
+    /// Like [`Self::admitted`], but ignores `lost`, the membership that this node once signed but that its log lacks. That
+    /// membership may never have been committed.
     fn recorded_id(&self, key: &PublicKey) -> Option<NodeId> {
         id_among([&self.vouched.nodes, &self.members.nodes, &self.declared], key)
     }
 
-    /// Like [`Self::info`], but ignores a membership that this node has signed and its log lacks.
+    /// Like [`Self::info`], but ignores `lost`, the membership that this node once signed but that its log lacks.
     fn recorded_info(&self, node_id: NodeId) -> Option<&NodeInfo> {
         [&self.members.nodes, &self.vouched.nodes, &self.declared].into_iter().find_map(|it| it.get(&node_id))
     }
@@ -314,8 +322,8 @@ impl KnownNodes {
         Ok(())
     }
 
-    /// Appends `keys` to `past_members` as its newest entries. A key that is not a member's in the log stops being a declared
-    /// peer at the next [`Self::set_members`].
+    /// Appends `keys` to `past_members` as its newest entries, and evicts the oldest entries beyond `PEERS_MAX_COUNT`. If such a
+    /// key is no member in the log, the next [`Self::set_members`] drops its peer declaration.
     pub fn remember_members(&mut self, keys: &[PublicKey]) {
         self.past_members.retain(|known| !keys.contains(known));
         self.past_members.extend(keys);
@@ -323,7 +331,8 @@ impl KnownNodes {
         self.past_members.drain(..excess);
     }
 
-    /// Removes the declarations of removed members.
+    /// Removes the peer declarations of `keys`, which belong to removed members. Returns those keys, to be disconnected, and the
+    /// entries of `peers` that the operator must correct.
     fn undeclare(&mut self, keys: Vec<PublicKey>) -> Dismissed {
         let removed = self.declared.extract_if(.., |_, info| keys.contains(&info.public_key));
         let mut removed_entries: Vec<_> = removed.map(|(node_id, info)| (node_id, info.public_key)).collect();
@@ -348,14 +357,14 @@ impl KnownNodes {
         }
     }
 
-    /// Whether `peers` has this key as a plain peer with a fixed node ID, and not as a declared member, whose ID may change. The
-    /// operator must correct such an entry if it becomes outdated.
+    /// Whether the setting `peers` lists this key as a plain peer, whose node ID is fixed. The operator must correct such an
+    /// entry if it becomes outdated. False for a key that is declared as a member, because its ID may change.
     fn is_fixed_entry(&self, key: &PublicKey) -> bool {
         self.configured.contains(key) && !self.listed.contains(key)
     }
 }
 
-/// The ID that the first of these sources has for a key.
+/// Returns the node ID for `key` from the first of `sources` that contains the key.
 fn id_among<const N: usize>(sources: [&BTreeMap<NodeId, NodeInfo>; N], key: &PublicKey) -> Option<NodeId> {
     sources.into_iter().flatten().find(|(_, info)| info.public_key == *key).map(|(node_id, _)| *node_id)
 }

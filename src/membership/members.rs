@@ -7,12 +7,12 @@ use aspen_store::types::{LogId, StoredMembership};
 use serde::Deserialize;
 use serde::Serialize;
 
-/// Who belongs to the cluster, as of an entry of the log. It is sent, and must stay stable.
+/// The cluster's members as of one log entry. This type is sent between nodes, so its format must stay stable.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Members {
     /// The log entry that set this membership; absent if there is no cluster yet.
     pub log_id: Option<LogId>,
-    /// The nodes, with a vote or without.
+    /// All members, both voters and learners.
     pub nodes: BTreeMap<NodeId, NodeInfo>,
 }
 
@@ -32,7 +32,8 @@ impl Members {
     }
 }
 
-/// Whether the voters for which `counts` holds are a majority, of both sets while the membership is joint.
+/// Whether the voters for which `counts` returns true form a majority. In a joint membership, they must be a majority of both
+/// the old and the new voters.
 pub fn is_quorum(membership: &StoredMembership, counts: impl Fn(NodeId) -> bool) -> bool {
     let sets = membership.get_joint_config();
     sets.iter().all(|voters| voters.iter().filter(|voter| counts(**voter)).count() > voters.len() / 2)

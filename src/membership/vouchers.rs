@@ -1,17 +1,20 @@
-//! Lets a member prove its membership, without a third member, to a member that was down when it joined.
+//! Lets a member prove its membership to a member that was down when it joined, without help from a third member.
 //!
-//! Gossip needs a running member that both know. So each node keeps a voucher from every member: the membership as that member
-//! knows it, signed in advance. A node also keeps the vouchers that those members hold, which lead back to members that it has
-//! never met. It presents all of them to a member that rejects it.
+//! Gossip cannot always do this, because it needs a running member that both know. So each node keeps a voucher from every
+//! member: the membership as that member knows it, signed in advance. A node also keeps the vouchers that those members hold, so
+//! the chain of signatures reaches members that it has never met. When a member rejects the node, the node presents all of its
+//! vouchers.
 //!
 //! The caller passes in the functions that sign and verify.
 //!
 //! # Invariants
-//! - Another node's voucher counts only if this node knows its signer as a member, and its membership includes this node and is
-//!   newer than the known one. So it cannot bring back a node whose removal is known, or that left before this node joined.
-//! - A voucher that this node signed itself counts only if its history lacks that membership. Neither that voucher nor the ones
-//!   that build on it admit a node that was removed in this history.
-//! - A node keeps at most [`VOUCHERS_MAX_BYTES`], and the first wrong signature of a caller ends the check.
+//!
+//! - Another node's voucher counts only if this node knows its signer as a member. Its membership must also include this node,
+//!   and be newer than the known one. So a voucher cannot bring back a node whose removal is known, or that left before this
+//!   node joined.
+//! - A voucher that this node signed itself counts only if this node's history lacks that membership. Neither that voucher nor
+//!   the ones that build on it admit a node that was removed in this history.
+//! - A node keeps at most [`VOUCHERS_MAX_BYTES`] of vouchers. It stops checking a caller's vouchers at the first invalid signature.
 
 #[cfg(test)]
 mod tests;
@@ -30,10 +33,12 @@ use crate::members::Members;
 /// missed this many joins needs them.
 const VOUCHERS_MAX_COUNT: usize = 32;
 
-/// The largest total size of the kept vouchers. It is enough for vouchers that name 25 members each.
+/// The maximum total size of the vouchers (signed memberships) that a node keeps. `VOUCHERS_MAX_COUNT` vouchers fit if each
+/// lists 25 members.
 pub const VOUCHERS_MAX_BYTES: u64 = 32 * 1024;
 
-/// Sets these signatures apart from all others by the same key. Must stay stable.
+/// A prefix of the bytes that are signed for a voucher (a signed membership). It keeps any other signature by the same key from
+/// passing as a voucher's. Must stay stable.
 const CONTEXT: &str = "aspen voucher 1";
 
 /// A function that checks a signature. Its arguments are the signer's public key, the message and the signature.
@@ -48,10 +53,11 @@ pub struct Collection {
 }
 
 impl Collection {
-    /// Adds the stored vouchers at a start, or those that members have answered with.
+    /// Adds vouchers that were read from disk at startup, or received from members. A voucher is kept only if it is validly
+    /// signed for `cluster_id` and is the newest of its signer. The oldest vouchers are dropped to stay within the limits.
     pub fn add(&mut self, received: Vec<Voucher>, cluster_id: Option<ClusterId>, verify: Verify) {
-        // Vouchers of another cluster are dropped. `recover` of an earlier release leaves those of the lost cluster in the data
-        // directory.
+        // Vouchers of another cluster are dropped. They can be on disk because `recover` in an earlier release leaves the old
+        // cluster's vouchers in the data directory.
         let is_valid = |voucher: &Voucher| cluster_id.is_some_and(|id| is_genuine(id, voucher, verify));
         for voucher in received {
             if self.signed.get(&voucher.signer) < Some(&voucher.log_id) && is_valid(&voucher) {
@@ -67,8 +73,9 @@ impl Collection {
         &self.kept
     }
 
-    /// The members to ask for a voucher, because they have not signed the membership in this node's log. `connected` returns the
-    /// highest cluster version that a member supports, if there is a connection to it.
+    /// Returns the members to ask for a voucher (a signed membership): those that have not yet signed `logged`, the membership
+    /// in this node's log. Only connected members that support cluster version 4 are returned. `connected` returns the highest
+    /// cluster version that a member supports, or `None` if it is not connected.
     pub fn due(
         &self,
         logged: &Members,
@@ -99,8 +106,8 @@ pub fn issue(
     [voucher].into_iter().chain(kept).collect()
 }
 
-/// Finds the voucher that this node (`own`) has signed itself among those that a caller has `shown`. Returns it if its signature
-/// is valid.
+/// Looks among `shown`, the vouchers that a peer has presented, for the newest one that this node (`own`) signed itself. Returns
+/// it if its signature is valid.
 pub fn own_among(
     own: (NodeId, PublicKey),
     cluster_id: ClusterId,
@@ -111,14 +118,14 @@ pub fn own_among(
     naming(own.0, signed).pop().filter(|voucher| is_genuine(cluster_id, voucher, verify))
 }
 
-/// What a node's log has at an index.
+/// The result of looking up one index in a node's Raft log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Logged {
     /// The entry with this ID.
     Entry(LogId),
     /// The entry is purged.
     Purged,
-    /// The log ends before it.
+    /// The log ends before that index.
     Nothing,
 }
 
@@ -137,10 +144,10 @@ pub fn history_lacks(known: &KnownNodes, voucher: &Voucher, logged: Logged) -> b
     }
 }
 
-/// Admits the nodes that a caller's vouchers prove to be members. Returns the signers whose vouchers counted, which may include
-/// this node.
+/// Checks the vouchers (signed memberships) that a peer has `shown`, and admits the nodes that they prove to be members. Returns
+/// the signers of the accepted vouchers, which may include this node.
 ///
-/// `lost` is the voucher that [`own_among`] returned, if this node's history lacks its membership.
+/// `lost` is this node's own voucher from [`own_among`]. Pass it only if this node's history lacks that voucher's membership.
 pub fn accept(
     known: &mut KnownNodes,
     cluster_id: ClusterId,
@@ -178,7 +185,8 @@ fn naming(node_id: NodeId, mut vouchers: Vec<Voucher>) -> Vec<Voucher> {
     newest(vouchers)
 }
 
-/// The newest voucher of each signer, within the limits. The newest of all comes first.
+/// Keeps only the newest voucher of each signer, and sorts them newest first. Then drops the oldest until the rest fit
+/// `VOUCHERS_MAX_COUNT` and `VOUCHERS_MAX_BYTES`.
 fn newest(mut vouchers: Vec<Voucher>) -> Vec<Voucher> {
     vouchers.sort_by_key(|voucher| Reverse(voucher.log_id));
     let mut signers = BTreeSet::new();

@@ -1,4 +1,5 @@
-//! Decides whether a node without a log waits, bootstraps or joins, from one poll of all host names in `initial_cluster`.
+//! Decides whether a node without a Raft log should wait, bootstrap a new cluster, or join an existing one. The decision is
+//! based on one poll of all host names in the setting `initial_cluster`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,19 +7,19 @@ use aspen_model::{ClusterId, Founders, NodeId, NodeInfo, Peer, PublicKey};
 use aspen_store::metadata::roster::Roster;
 use serde::{Deserialize, Serialize};
 
-/// Whether a node belongs to a cluster. It travels between nodes: variants are only added at the end.
+/// A polled node's answer about whether it belongs to a cluster. It is sent between nodes, so add variants only at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Affiliation {
-    /// It has no log, and is ready to bootstrap a cluster.
+    /// The node has no Raft log, and is ready to bootstrap a cluster.
     New {
-        /// Its `initial_cluster`, sorted.
+        /// The host names in the node's `initial_cluster` setting, sorted.
         names: Vec<String>,
-        /// The initial members, once it has stored them.
+        /// The initial members of the cluster to be bootstrapped, once the node has stored them.
         founders: Option<Founders>,
     },
-    /// It has no log, and will not bootstrap a cluster from the host names in `initial_cluster`.
+    /// The node has no Raft log, and will not bootstrap a cluster from the host names in `initial_cluster`.
     Manual,
-    /// It has a log, or was admitted to a cluster.
+    /// The node belongs to a cluster: it has a Raft log, or has been admitted.
     Member {
         /// Its cluster.
         cluster_id: ClusterId,
@@ -32,15 +33,17 @@ pub enum Affiliation {
 /// The result of dialing a host name in `initial_cluster`: the node that answered, or why none did.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reached {
-    /// This node.
+    /// The host name leads back to this node.
     Own,
     /// Another node, which has proved that it knows the cluster secret.
     Other(NodeInfo, Affiliation),
-    /// No node there has proved that it knows the cluster secret. Messages print this reason right after the host name.
+    /// No node at that host name has proved that it knows the cluster secret. The string is the reason, worded to follow the
+    /// host name in a message.
     Failed(String),
 }
 
-/// A host name, and the result for each node that it leads to. The list has at least one entry.
+/// A host name from `initial_cluster`, and the result of dialing it. The list has one entry for each node that the name leads
+/// to, and is never empty.
 pub type Polled = (String, Vec<Reached>);
 
 /// What a node without a log does after it has polled all host names in `initial_cluster`.
@@ -48,10 +51,10 @@ pub type Polled = (String, Vec<Reached>);
 pub enum Decision {
     /// The node waits, for this reason.
     Wait(String),
-    /// Every host name leads to a node without a log, so these nodes bootstrap a cluster. They get their IDs in the order of
-    /// their names. The values are this node's ID and the initial members.
+    /// Every host name leads to a node without a Raft log, so these nodes bootstrap a new cluster. Node IDs are assigned in the
+    /// order of the host names. The values are this node's ID and the initial members.
     Bootstrap(NodeId, Roster),
-    /// A cluster exists.
+    /// At least one host name leads to a member of an existing cluster, so the node joins that cluster.
     Join(Existing),
 }
 
@@ -62,11 +65,13 @@ pub struct Existing {
     pub own_name: String,
     /// The members that answered, each with the name that led to it.
     pub members: Vec<(String, Peer)>,
-    /// The keys that the answering members have recorded for this node's host name.
+    /// The public keys that the answering members have on record for this node's host name. Joining replaces them with this
+    /// node's key.
     pub replaces: BTreeSet<PublicKey>,
 }
 
-/// Decides whether to wait, bootstrap or join. `dialed_as` has the host names under which others have lately reached this node.
+/// Decides from `poll` whether this node waits, bootstraps a cluster, or joins one. `dialed_as` holds the host names by which
+/// other nodes have recently reached this node.
 pub fn decide(own_key: PublicKey, dialed_as: &BTreeSet<String>, poll: &[Polled]) -> Decision {
     let own_name = own_name(dialed_as, poll);
     let clusters: BTreeSet<ClusterId> = members(poll).map(|(_, cluster_id, ..)| cluster_id).collect();
@@ -85,8 +90,8 @@ pub fn decide(own_key: PublicKey, dialed_as: &BTreeSet<String>, poll: &[Polled])
     decided.unwrap_or_else(Decision::Wait)
 }
 
-/// Returns the host name of a node that has stored a list of initial members other than `roster`. That node may still bootstrap
-/// a cluster with its own list.
+/// Returns the host name of a polled node whose stored list of initial members differs from `roster`, if there is one. Such a
+/// node may still bootstrap a cluster with its own list.
 pub fn disagreeing<'p>(roster: &Roster, poll: &'p [Polled]) -> Option<&'p str> {
     let disagrees = |reached: &Reached| matches!(reached, Reached::Other(_, Affiliation::New { founders, .. }) if founders.is_some() && *founders != roster.founders());
     poll.iter().find(|(_, reached)| reached.iter().any(disagrees)).map(|(name, _)| name.as_str())

@@ -13,15 +13,15 @@ use serde::{Deserialize, Serialize};
 /// What a node knows about the bootstrap of its cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BootstrapView {
-    /// The initial members, if it is one of them.
+    /// The cluster's initial members, if this node is one of them.
     pub founders: Option<Founders>,
-    /// The cluster that it belongs to.
+    /// The ID of the cluster that the node belongs to, if any.
     pub cluster_id: Option<ClusterId>,
-    /// The last cluster that it agreed to bootstrap.
+    /// The ID of the last cluster that the node agreed to bootstrap.
     pub agreed: Option<ClusterId>,
-    /// Whether it has a log, which shows that a cluster was bootstrapped.
+    /// Whether the node has a Raft log, which shows that a cluster was bootstrapped.
     pub has_log: bool,
-    /// A random number that was generated with its data directory.
+    /// A random number that identifies the node's data directory. It is generated when the directory is created.
     pub incarnation: u64,
 }
 
@@ -31,16 +31,16 @@ pub enum BootstrapRefusal {
     /// The node is configured with different initial members than the caller, or with none.
     #[error("its settings name other initial members, or none")]
     OtherFounders,
-    /// It has a log.
+    /// The node already has a Raft log.
     #[error("it has a log already")]
     HasLog,
-    /// It belongs to another cluster.
+    /// The node already belongs to another cluster, which has this ID.
     #[error("it belongs to cluster {0}")]
     OtherCluster(ClusterId),
     /// The node was restarted on a different data directory after the caller asked for its `BootstrapView`.
     #[error("its data directory has changed")]
     OtherIncarnation,
-    /// The caller is not the first initial member.
+    /// The caller is not the initial member with the lowest node ID. Only that member, whose ID is the value, may propose a bootstrap.
     #[error("only node {0} may start the bootstrap")]
     NotFirst(NodeId),
     /// The node could not store its agreement.
@@ -48,10 +48,11 @@ pub enum BootstrapRefusal {
     NotNoted(String),
 }
 
-/// Decides whether the node `own_id` agrees to a bootstrap that the node `caller` proposes.
+/// Checks whether the node `own_id` agrees to `founding`, the cluster bootstrap that the node `caller` proposes.
 ///
 /// # Errors
-/// Why it does not.
+///
+/// The reason why the node refuses.
 pub fn ensure_agrees(
     own: &BootstrapView,
     own_id: NodeId,
@@ -75,8 +76,8 @@ pub fn ensure_agrees(
     Ok(())
 }
 
-/// Whether a node without a log may vote: only in the cluster that it has agreed to bootstrap. The stored agreement shows that its data
-/// directory was not wiped since.
+/// Whether a node without a log may vote. It may if it has agreed to a bootstrap, and belongs to that cluster or to none yet.
+/// The stored agreement shows that the node's data directory has not been wiped since.
 pub fn may_vote_without_log(agreed: Option<&Founding>, cluster_id: Option<ClusterId>) -> bool {
     agreed.is_some_and(|agreed| cluster_id.is_none_or(|own| own == agreed.cluster_id))
 }
@@ -94,7 +95,7 @@ pub enum Verdict {
     Ready(Option<ClusterId>),
 }
 
-/// Whether the first initial member may bootstrap the cluster.
+/// Decides whether the cluster may be bootstrapped now, from this node's view (`own`) and the `answers` of the other initial members.
 pub fn verdict(own: &BootstrapView, founders: &Founders, answers: &Answers) -> Verdict {
     // Obstacles that waiting cannot remove are reported first.
     for (node_id, answer) in answers {
@@ -139,8 +140,8 @@ pub fn verdict(own: &BootstrapView, founders: &Founders, answers: &Answers) -> V
     let mut taken = None;
     for view in views() {
         let Some(cluster_id) = view.cluster_id else { continue };
-        // If a node has a cluster ID that it has not agreed to bootstrap, it got the ID from an existing cluster that has
-        // connected to it. No new cluster may be bootstrapped then.
+        // A node with a cluster ID that it never agreed to got that ID when an existing cluster connected to it. In that case,
+        // no new cluster may be bootstrapped.
         if view.agreed != Some(cluster_id) || taken.is_some_and(|taken| taken != cluster_id) {
             return Verdict::Wait(format!(
                 "one of the nodes {founders} already belongs to cluster {cluster_id}: give it an empty data directory"

@@ -19,7 +19,7 @@ use crate::bootstrap::founding::{Answers, BootstrapView};
 pub enum Secret {
     /// The secret of the ticket with which the node was started.
     Given,
-    /// The secret of the ticket in the metadata.
+    /// The secret of the join ticket that is stored in the data directory's metadata.
     Stored,
     /// The secret of the last ticket that a member has issued for this machine's host name.
     Issued,
@@ -34,7 +34,7 @@ pub enum Secret {
 pub struct Ticket<S = Secret> {
     /// The cluster that the ticket lets a node join.
     pub cluster_id: ClusterId,
-    /// Some of its members.
+    /// Some members of the cluster, to which the joining node presents the ticket.
     pub members: Vec<Peer>,
     /// The secret that admits a node.
     pub secret: S,
@@ -43,21 +43,21 @@ pub struct Ticket<S = Secret> {
 /// The new node ID and the ticket with which the cluster has admitted a machine. It is stored as JSON, which must stay stable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Admission<S = Secret> {
-    /// Its new ID.
+    /// The node ID that the cluster has assigned to the machine.
     pub node_id: NodeId,
-    /// The random number that identifies its new data directory.
+    /// The random number that identifies the machine's data directory under the new node ID.
     pub incarnation: u64,
     /// The join ticket for the new ID. It lists all members that the leader's answer named.
     pub ticket: Ticket<S>,
-    /// This machine's entry in `initial_cluster`.
+    /// This machine's host name in `initial_cluster`.
     pub host: Option<String>,
     /// Whether the data directory still holds the files of the machine's earlier node ID.
     pub has_data: bool,
 }
 
 impl<S> Admission<S> {
-    /// Returns this admission with another representation of its ticket's secret: the actual bytes in place of a `Secret`
-    /// reference, or the reverse.
+    /// Returns this admission with its ticket's secret replaced by `secret`. Used to convert between a `Secret` reference and
+    /// the actual bytes.
     pub fn with_secret<T>(self, secret: T) -> Admission<T> {
         let Self { node_id, incarnation, ticket: Ticket { cluster_id, members, .. }, host, has_data } = self;
         Admission { node_id, incarnation, ticket: Ticket { cluster_id, members, secret }, host, has_data }
@@ -67,25 +67,27 @@ impl<S> Admission<S> {
 /// An input to the state machine: something that the driver has observed, or the result of an `Action`.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// The process has started. If the cluster had assigned it a new node ID before the restart, it has switched to that ID.
+    /// The process has started. If the cluster assigned the machine a new node ID before this start, the machine has already
+    /// switched to that ID.
     Booted {
-        /// The metadata, if it can be read.
+        /// The data directory's metadata, if it can be read.
         directory: Option<Directory>,
         /// The ticket in the settings.
         ticket: Option<Ticket>,
-        /// Whether the last start has failed in a way that corruption may explain.
+        /// Whether the last attempt to start the node failed in a way that corrupt files may explain.
         has_failed: bool,
     },
-    /// Answers [`Action::Open`]. For a node that runs in memory, this is the first event.
+    /// Answers [`Action::Open`]: the data directory's metadata has been opened. For a node that runs in memory, this is the
+    /// first event.
     Opened {
-        /// The metadata, if there is any.
+        /// The data directory's metadata, if there is any.
         directory: Option<Directory>,
-        /// The ticket in the metadata, if a cluster has assigned the node's ID.
+        /// The join ticket that is stored in the metadata. There is one only if a cluster has assigned the node's ID.
         stored: Option<Ticket>,
         /// The ticket in the settings.
         given: Option<Ticket>,
     },
-    /// Answers [`Action::Start`].
+    /// Answers [`Action::Start`]: Raft is now running.
     Started {
         /// The join ticket that was passed to `Action::Start`.
         ticket: Option<Ticket>,
@@ -94,37 +96,40 @@ pub enum Event {
     },
     /// The settings of a running node have changed.
     Reloaded(Settings),
-    /// Answers [`Action::Pause`].
+    /// Answers [`Action::Pause`]: the requested time has passed.
     Paused,
-    /// Answers [`Action::Observe`].
+    /// Answers [`Action::Observe`], with the running node's current metadata, membership and connections.
     Observed(Box<Observation>),
-    /// Answers [`Action::Examine`].
+    /// Answers [`Action::Examine`], with the result of checking the data directory for corruption.
     Examined(Examination),
-    /// Answers [`Action::Repair`], with whether the state was rebuilt.
+    /// Answers [`Action::Repair`]. The value is true if the corrupt state file was rebuilt.
     Repaired(bool),
-    /// Answers [`Action::Poll`]. The set holds the host names by which other nodes have reached this node since the last poll.
+    /// Answers [`Action::Poll`]. The list has the answers for each polled host name. The set has the host names by which other
+    /// nodes have reached this node since the last poll.
     Polled(Vec<Polled>, BTreeSet<String>),
-    /// Answers [`Action::AskForTicket`]. An error says why no ticket was issued, and is printed right after the member's name.
+    /// Answers [`Action::AskForTicket`]. `Ok` means that the member has issued a join ticket. An error says why it has not, in
+    /// words that are printed right after the member's name.
     Issued(Result<(), String>),
-    /// Answers [`Action::Join`], with the node's ID and the members.
+    /// Answers [`Action::Join`], with this node's ID and the cluster's members, or with the reason why the node was not admitted.
     Joined(Result<(NodeId, Vec<Peer>), JoinError>),
-    /// Answers [`Action::Probe`]. The second value lists the marker files that flag the data directory as diverged or as a copy,
-    /// or says why they cannot be read.
+    /// Answers [`Action::Probe`], with the members that have answered. The second value lists the marker files that flag this
+    /// data directory as diverged or as a copy, or says why those files cannot be read.
     Probed(Vec<Found>, Result<Markers, String>),
-    /// Answers [`Action::Apply`].
+    /// Answers [`Action::Apply`], with the member's reply to the request for a new node ID. `None` means that the request could
+    /// not be sent or got no reply.
     Answered(Option<Answer>),
-    /// Answers [`Action::AskFounders`].
+    /// Answers [`Action::AskFounders`], with what each initial member knows about the cluster's bootstrap.
     Viewed {
         /// What this node knows about the bootstrap, read after the other initial members have answered.
         own: BootstrapView,
         /// What each other initial member knows about the bootstrap, or why it has not answered.
         answers: Answers,
-        /// A random ID for a new cluster.
+        /// A newly generated cluster ID. The bootstrap uses it unless an earlier attempt has already chosen an ID.
         fresh: ClusterId,
     },
-    /// Answers [`Action::Propose`].
+    /// Answers [`Action::Propose`]: the initial member has agreed to the bootstrap, or the error says why it has not.
     Agreed(Result<(), String>),
-    /// Answers [`Action::Bootstrap`].
+    /// Answers [`Action::Bootstrap`]: Raft was initialized with the initial members, or the error says why it was not.
     Bootstrapped(Result<(), String>),
     /// An [`Action::Store`] has failed, and the actions after it were dropped. This event occurs only once Raft is running.
     /// Before that, such a failure makes the process exit.
@@ -174,7 +179,7 @@ pub enum Action {
     Propose(NodeId, Founding),
     /// Initializes Raft with the initial members, who have all agreed.
     Bootstrap(Founding),
-    /// Stores something durably. It has no answer unless it fails.
+    /// Writes the record durably to the data directory. No event follows unless the write fails.
     Store(Record),
     /// Generates a new random value for [`Secret::Own`]. It has no answer.
     RenewSecret,
@@ -182,18 +187,19 @@ pub enum Action {
     Log(Level, String),
     /// Sets the node's status message, which says what the node waits for. It has no answer.
     Show(String),
-    /// Shows the outcome of the last request for a new node ID in the status and the log of a running node. It has no answer.
-    Note(Decision),
-    /// Replaces this node's findings (the problems that `aspen doctor` shows) that have this code with the given ones. It has no
+    /// Shows the outcome of the last request for a new node ID. It goes to the running node's status and log. This action has no
     /// answer.
+    Note(Decision),
+    /// Replaces all of this node's findings that have this code with the given list. A finding is a problem that `aspen doctor`
+    /// shows. This action has no answer.
     Report(&'static str, Vec<Finding>),
-    /// Opens the metadata.
+    /// Opens the data directory's metadata, and then answers with `Event::Opened`.
     Open,
     /// Starts Raft. If a join ticket is given, the node then uses it to ask to be added to the membership.
     Start(Option<Ticket>),
     /// Restarts the node by executing its binary again, because only ending the process closes all files and stops all threads.
     Restart,
-    /// Exits.
+    /// Makes the process exit with this error.
     Fail(Failure),
 }
 
@@ -205,11 +211,12 @@ pub enum Record {
     Id(NodeId, ClusterId, Vec<Peer>),
     /// This node's ID and the list of initial members, after it has found the other initial members by their host names.
     InitialMember(NodeId, Roster),
-    /// The initial members, after one of them has got a new key.
+    /// The updated list of initial members, after one of them has got a new key.
     Roster(Roster),
     /// This machine's host name, and the join ticket that a member has issued for that name.
     Ticket(String, Ticket),
-    /// The public key that has answered at each host name. [`assign`](super::names::assign) merges them into the stored ones.
+    /// The public key that has answered at each host name. [`assign`](super::names::assign) merges these keys into the stored
+    /// map from host names to keys.
     Names(Keys),
     /// This node's own agreement to a bootstrap.
     Agreement(Founding),
@@ -218,15 +225,16 @@ pub enum Record {
     /// Adds the members that an `Admission` lists to the running node's known peers. This fails if they contradict the peers
     /// that it already knows.
     Peers(Admission),
-    /// A marker file, which flags the data directory in this cluster as diverged (it has writes that the cluster lacks) or as a
-    /// copy of another node's. A failure to store [`Marker::Diverged`] is only logged.
+    /// Writes a marker file that flags the data directory as diverged (it has writes that this cluster lacks) or as a copy of
+    /// another node's directory. A failure to store [`Marker::Diverged`] is only logged.
     Marker(Marker, ClusterId),
     /// The removal of the files that mark the directory as diverged or as a copy. A failure is only logged.
     NoMarkers,
     /// Records that this node no longer counts as having writes that its cluster lacks. From its next start on, it may take part
     /// in the cluster again.
     NotDiverged,
-    /// The record that this data directory is a copy of another running node's, which bars it from voting.
+    /// Records in the metadata that this data directory is a copy of another running node's directory. That bars this node from
+    /// voting.
     Copy,
 }
 
@@ -235,7 +243,7 @@ pub enum Record {
 pub enum Level {
     /// All goes as expected.
     Info,
-    /// The node waits, or falls back on another way.
+    /// The node has to wait, or falls back on another way to join.
     Warn,
     /// Data is corrupt.
     Error,

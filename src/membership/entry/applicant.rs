@@ -18,7 +18,8 @@ const QUICK_ATTEMPTS_COUNT: u32 = 20;
 
 const NO_QUORUM_ACTION: &str = "start the members that still have their data. If a majority has lost it, stop one that has it, and see `aspen-node recover --help`";
 
-/// Returns why `decision` keeps this machine out of the cluster, and the advice for the operator. Returns `None` if it does not.
+/// Returns why `decision` keeps this machine out of the cluster, and the advice for the operator. Returns `None` if the decision
+/// lets the machine in.
 pub fn obstacle(decision: &Decision) -> Option<(String, &str)> {
     let declare = "add it to the lists of the members, or move its data directory aside and start it with a ticket from `aspen ticket new`";
     Some(match decision {
@@ -55,9 +56,10 @@ fn wait(cause: Cause, reason: &str, action: &str) -> Decision {
 pub(super) enum Outcome {
     /// The machine has found no member that it could ask for an ID. Members of other clusters do not count.
     NoCluster,
-    /// Only members that do not know this machine have answered.
+    /// Members have answered, but none of them knows this machine's key, so the machine has not asked them for an ID.
     Unknown,
-    /// Members have answered, but no leader has.
+    /// The attempt ended without a decision from a leader, for example because the cluster has no quorum. The value is a
+    /// `Decision::Wait` that gives the reason.
     Undecided(Decision),
     Decided(Decision),
     Admitted(Admission),
@@ -87,21 +89,24 @@ impl Outcome {
 #[derive(Clone)]
 pub(super) struct Request {
     pub application: Application,
-    /// The machine's cluster. A machine without one applies only if exactly one cluster answers.
+    /// The ID of the machine's cluster, if known. If it is `None`, the machine asks for a node ID only if all members that it
+    /// could ask belong to the same cluster.
     pub own: Option<ClusterId>,
     /// The machine's cluster ID, if its metadata records that it may hold committed writes which that cluster lacks.
     pub excluded_from: Option<ClusterId>,
     /// This machine's host name in `initial_cluster`.
     pub host: Option<String>,
-    /// The members that the machine's files name. The list is empty for a running node, whose driver knows them.
+    /// The members that are recorded in the machine's data directory. The list is empty for a running node, because its driver
+    /// already knows the members.
     pub peers: Vec<Peer>,
 }
 
 /// Finds the members of this machine's cluster, and asks them in turn for a new node ID.
 pub(super) struct Applicant {
-    /// A join ticket to show.
+    /// The join ticket to send with the request for a node ID, if the machine has one.
     pub ticket: Option<Ticket>,
-    /// The number of requests for a new node ID that the machine has made for its present reason.
+    /// Counts the attempts to get a new node ID, to choose the pause between them. A running node resets the count when it no
+    /// longer needs an ID, or reloads its settings.
     pub attempts: u32,
     /// The cluster that has refused this data directory as a copy, if writing the marker file for that refusal has failed. The
     /// next attempt writes the file again.
@@ -109,28 +114,29 @@ pub(super) struct Applicant {
     round: Option<Round>,
 }
 
-/// One attempt to get a new node ID: a probe for members, and then a request to each in turn.
+/// One attempt to get a new node ID: the machine first looks for members, and then sends its request to each of them in turn.
 struct Round {
     request: Request,
     probe: Probe,
     markers: Markers,
-    /// The members that have a leader. The first one is being asked.
+    /// The members that are left to ask, all of which can reach a leader. The first one is being asked now.
     members: VecDeque<Found>,
     /// The outcome to report if no member returns a final decision of the leader.
     outcome: Outcome,
 }
 
 impl Round {
-    /// Whether this machine may hold writes that the cluster lacks, according to its metadata or its marker file. Both are
-    /// checked: a divergence that this node detects reaches the metadata first, and one that a leader detects is stored only in
-    /// the file.
+    /// Whether this machine may hold writes that the cluster lacks, according to its metadata or its marker file. Either record
+    /// may exist without the other. If this node detects the divergence, it writes the metadata first. If a leader detects it,
+    /// only the marker file is written.
     fn has_diverged(&self, cluster_id: ClusterId) -> bool {
         let records = [self.request.excluded_from, self.markers.get(&Marker::Diverged).copied()];
         // An empty directory holds no writes, even if the marker was left in it.
         records.contains(&Some(cluster_id)) && self.request.application.cause != Cause::Empty
     }
 
-    /// Whether a leader has refused this data directory as a copy. The machine then stops asking for an ID, so no leader can admit it.
+    /// Whether a marker file records that a leader has refused this data directory as a copy of another node's. The machine then
+    /// stops asking for an ID, so no leader can admit it.
     fn is_copy(&self) -> bool {
         let Request { application, own, .. } = self.request;
         let marked = self.markers.get(&Marker::Copy);
@@ -198,8 +204,8 @@ impl Applicant {
 
     fn choose(&self, cx: &mut Context, round: &mut Round, mut found: Vec<Found>) -> Option<Outcome> {
         if round.is_copy() {
-            // A node that asks only because it hears no leader keeps its vote, because the marker file may be left from an
-            // earlier directory.
+            // The node is barred from voting only if a member objects to it. A node that just hears no leader keeps its vote,
+            // because the marker file may be left from an earlier data directory.
             if round.request.application.cause == Cause::Disputed {
                 cx.act(Action::Store(Record::Copy));
             }
@@ -217,7 +223,8 @@ impl Applicant {
         if !found.is_empty() && !found.iter().any(|member| may_apply_to(cause, member)) {
             return Some(Outcome::Unknown);
         }
-        // Without a list or a ticket, a new node waits for an operator to add it.
+        // A machine with neither a declared member list nor a join ticket asks only members that already know its key. A new one
+        // therefore waits for an operator to add it.
         let seeks_cluster = cx.settings.declares_members || self.ticket.is_some();
         found.retain(|member| may_apply_to(cause, member) && (seeks_cluster || member.knows_caller));
         match found.iter().map(|member| member.cluster_id).collect::<BTreeSet<_>>().len() {
@@ -266,8 +273,8 @@ impl Applicant {
                 let has_data = cause != Cause::Empty;
                 return Some(Outcome::Admitted(Admission { node_id, incarnation, ticket, host, has_data }));
             }
-            // This member does not know the machine as declared, but another member may have a newer member list, so the machine
-            // asks on.
+            // The answer is that this machine is not declared as a member. Another member may have a newer member list, so the
+            // machine goes on to ask the next one.
             Some(Answer::Decided(decision @ Decision::NotDeclared(_), _)) => {
                 round.outcome = Outcome::Decided(decision);
                 if let Some(name) = host.filter(|host| cx.settings.names.contains(host)) {
@@ -307,11 +314,11 @@ impl Applicant {
     }
 }
 
-/// Records in the metadata that this data directory is a copy, which keeps the node from voting and from accusing other nodes of
-/// a rollback.
+/// Records in the metadata that this data directory is a copy, if `cause` is `Disputed` or `NoLeader`. The record keeps the node
+/// from voting and from accusing other nodes of a rollback.
 ///
-/// Call it before writing the marker file. After a power cut between the two writes, the copy cannot vote, and asks for an ID
-/// again. With only the marker file, it could vote.
+/// Call this before writing the marker file. After a power cut between the two writes, the copy then cannot vote, and asks for
+/// an ID again. With only the marker file, it could vote.
 fn bar_copy(cx: &mut Context, cause: Cause) {
     // `NoLeader` covers a copy that was made before its original got a new node ID. No member objects to such a copy: it just
     // hears no leader.
@@ -322,9 +329,11 @@ fn bar_copy(cx: &mut Context, cause: Cause) {
 
 /// Clears this node's diverged state, once a leader has shown that it has all of the node's entries.
 ///
-/// The marker files are deleted before the record in the metadata. After a power cut in between, the node recreates the file
-/// from that record, and asks the leader again. The node then restarts, so that it asks the other members before it votes. They
-/// may still prove that it was rolled back.
+/// The marker files are deleted first, and the record in the metadata second. After a power cut in between, the node recreates
+/// the marker file from that record, and asks the leader again.
+///
+/// Once the record is cleared, the node restarts, because a starting node asks the other members before it votes. They may still
+/// prove that it was rolled back.
 fn end_divergence(cx: &mut Context, request: &Request) {
     cx.log(Level::Info, "the leader has all entries of this node, so it is no longer diverged".to_owned());
     cx.act(Action::Store(Record::NoMarkers));
@@ -335,12 +344,13 @@ fn end_divergence(cx: &mut Context, request: &Request) {
     }
 }
 
-/// A machine that cannot start Raft. It repeats its request for a new node ID until it is admitted, or gives up with `refusal`.
+/// Asks for a new node ID on behalf of a machine that cannot start Raft. The request is repeated until the machine is admitted.
+/// If `refusal` is set, the process may instead give up and exit with that error.
 pub(super) struct Stopped {
     applicant: Applicant,
     request: Request,
-    /// The failure of the machine's join ticket, and a deadline. The process exits with that failure if the leader also refuses
-    /// to admit the machine by its key, or if an attempt after the deadline gets no answer from a leader.
+    /// The error with which the machine's join ticket failed, and a deadline. The process exits with that error if the leader
+    /// also refuses to admit the machine by its key. It also exits if no leader answers an attempt that ends after the deadline.
     pub refusal: Option<(Failure, Duration)>,
 }
 

@@ -22,10 +22,10 @@ pub enum Marker {
     Copy,
 }
 
-/// The markers of a data directory, each with the cluster that it is about.
+/// The marker files in a data directory, each with the ID of the cluster that it applies to.
 pub type Markers = BTreeMap<Marker, ClusterId>;
 
-/// What the settings say about this machine and its members.
+/// The settings that decide how this machine joins its cluster and stays a member.
 #[derive(Clone, Debug, Default)]
 pub struct Settings {
     /// This machine's key.
@@ -36,17 +36,17 @@ pub struct Settings {
     pub names: Vec<String>,
     /// Whether an entry of `peers` has a host name.
     pub has_host_names: bool,
-    /// False with `bootstrap = "manual"`.
+    /// Whether the node may form a new cluster. False with the setting `bootstrap = "manual"`.
     pub may_bootstrap: bool,
     /// Whether `peers` or `initial_cluster` declares who the members should be.
     pub declares_members: bool,
     /// The setting `healing`: whether the machine may replace its node ID without an operator, for example after losing its data.
     pub heals: bool,
-    /// False for a permanent learner.
+    /// Whether the node asks to become a voter. False for a permanent learner.
     pub wants_vote: bool,
-    /// False for a node in memory, which never asks for a new node ID.
+    /// Whether the node keeps its data on disk. A node that runs in memory never asks for a new node ID.
     pub is_on_disk: bool,
-    /// Whether it serves a relay.
+    /// Whether this node runs a relay server (the setting `serve_relay`), through which other nodes can connect.
     pub serves_relay: bool,
 }
 
@@ -55,18 +55,18 @@ pub struct Settings {
 pub struct Directory {
     /// The public key of the node that owns the data directory.
     pub key: PublicKey,
-    /// Its ID, once it has one.
+    /// The node's ID, once it has one.
     pub node_id: Option<NodeId>,
     /// A random number that was generated when this data directory was created. It distinguishes the directory from the node's
     /// other directories.
     pub incarnation: u64,
-    /// Its cluster.
+    /// The ID of the cluster that the node belongs to, if any.
     pub cluster_id: Option<ClusterId>,
-    /// Whether a cluster has assigned its ID.
+    /// Whether the node got its ID from an existing cluster, instead of choosing the ID itself.
     pub id_was_assigned: bool,
-    /// The nodes that it knows.
+    /// The other nodes that this node knows.
     pub peers: Vec<Peer>,
-    /// The keys that it has ever known as members.
+    /// The keys of all nodes that this node has known as members, including the current members.
     pub past_members: Vec<PublicKey>,
     /// The cluster bootstrap that this node has agreed to, as one of the initial members.
     pub founding: Option<Founding>,
@@ -74,7 +74,8 @@ pub struct Directory {
     pub keys: Keys,
     /// The initial members that this node has found at the host names in `initial_cluster`.
     pub initial: Option<Founders>,
-    /// The stored proofs of rolled-back data directories, and any reason why this node is excluded from its cluster.
+    /// The stored proofs that nodes' data directories were rolled back to older contents. Also holds the reason why this node is
+    /// excluded from its cluster, if it is.
     pub proofs: Proofs,
 }
 
@@ -105,24 +106,25 @@ impl Directory {
 /// The result of checking all files in a data directory for corruption.
 #[derive(Clone, Debug, Default)]
 pub struct Examination {
-    /// Describes the first corruption that has destroyed data. A failure to read a file does not count, because the file may be intact.
+    /// Describes the first corruption found that has destroyed data, if any. A failure to read a file does not count, because
+    /// the file may be intact.
     pub corruption: Option<String>,
-    /// Whether the state can be rebuilt without a loss.
+    /// Whether the state file can be rebuilt from the data directory's files without losing data.
     pub is_lossless: bool,
     /// The number of corrupt state files that earlier repairs have left in the data directory.
     pub repairs_count: usize,
-    /// The members that the files name.
+    /// The cluster members that are recorded in the data directory's files.
     pub members: Vec<Peer>,
     /// The last entry that is known to be committed.
     pub committed: Option<LogId>,
 }
 
-/// A running node at one moment.
+/// The state of a running node at one moment: its metadata, membership and connections.
 #[derive(Clone, Debug, Default)]
 pub struct Observation {
-    /// Its metadata.
+    /// The metadata of the node's data directory.
     pub directory: Directory,
-    /// Whether it has a log. A node whose Raft has stopped counts as having one.
+    /// Whether the node has a Raft log. A node whose Raft has stopped counts as having one.
     pub has_log: bool,
     /// Whether a committed entry has added this node to the membership. Having that entry in the log is not enough: a new leader
     /// may discard it.
@@ -131,11 +133,11 @@ pub struct Observation {
     pub is_kept_out: bool,
     /// Whether this node has stopped because `aspen-node recover` on another member has replaced its cluster.
     pub is_replaced: bool,
-    /// Whether it has caught up with a leader.
+    /// Whether the node is the leader or has caught up with one, and has no reason to ask for a new node ID.
     pub has_caught_up: bool,
     /// The request for a new node ID that the node would send, if it has a reason to.
     pub application: Option<Application>,
-    /// The members in its log.
+    /// The key and the node ID of each member, according to the node's Raft log.
     pub members: BTreeMap<PublicKey, NodeId>,
     /// This node and the connected members, each with the addresses that it announces.
     pub connected: BTreeMap<PublicKey, Vec<SocketAddr>>,

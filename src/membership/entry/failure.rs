@@ -4,20 +4,20 @@ use std::time::Duration;
 
 use aspen_model::{ClusterId, JoinRefusal, NodeId};
 
-/// How long a new node tries to get an ID with its join ticket. If that fails, each fallback gets the same time: joining through
-/// the host names in `initial_cluster`, or by the node's key.
+/// How long a new node tries to get an ID with its join ticket. If that fails, the node may try to join through the host names
+/// in `initial_cluster`, or by its key. Each of these fallbacks has the same timeout.
 pub(super) const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why a new node was not admitted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum JoinError {
-    /// The cluster refuses it permanently.
+    /// The cluster has refused the new node permanently, so retrying will not help.
     #[error("{refusal}; {}", refusal.action())]
     Refused {
-        /// Its reason.
+        /// The cluster's reason for refusing the node.
         refusal: JoinRefusal,
     },
-    /// No member has admitted it so far.
+    /// No member has admitted the new node so far, but a retry may succeed. The text says why the attempt failed.
     #[error("{0}")]
     NotYet(String),
     /// The cluster runs a release that this build cannot join.
@@ -25,7 +25,7 @@ pub enum JoinError {
     Legacy(String),
 }
 
-/// Why the process exits.
+/// Why the process gives up joining or rejoining its cluster, and exits.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
     /// A member has refused the ticket.
@@ -36,7 +36,7 @@ pub enum Failure {
         /// The member's reason.
         source: JoinError,
     },
-    /// No member has admitted it in time.
+    /// No member has admitted this node within `JOIN_TIMEOUT`.
     #[error(
         "this node could not join cluster {cluster_id} within {} s: {source}. Check that the cluster has a quorum and that its UDP ports or its relay are reachable, then restart the node",
         JOIN_TIMEOUT.as_secs()
@@ -47,7 +47,7 @@ pub enum Failure {
         /// Why the last attempt to join failed.
         source: JoinError,
     },
-    /// The directory is another cluster's.
+    /// The data directory belongs to a different cluster than the join ticket.
     #[error(
         "the data directory belongs to cluster {own}, but the join ticket is for cluster {given}: give the node an empty data directory"
     )]
@@ -57,7 +57,7 @@ pub enum Failure {
         /// The cluster of the ticket.
         given: ClusterId,
     },
-    /// The directory was created without a ticket.
+    /// A join ticket was given, but the data directory already has a node ID from a start without a ticket, and is in no cluster.
     #[error(
         "the data directory belongs to node {node_id}, which was started without a join ticket and is not in a cluster: give the new node an empty data directory"
     )]
@@ -69,8 +69,8 @@ pub enum Failure {
     /// directory would wait forever, and `aspen init` on it would create a second cluster.
     #[error("the data directory has a node ID from a start without initial_cluster")]
     UnusedId,
-    /// The node has failed to start, and can neither repair its files nor ask for a new ID. The process exits with the error of
-    /// that start.
+    /// The node has failed to start, and can neither repair its files nor ask for a new ID. The process exits with the original
+    /// startup error instead of this one.
     #[error("the data directory cannot be healed")]
     Unhealed,
     /// An initial member got a new key before the bootstrap. This node has stored that key, and must restart to use it.

@@ -13,7 +13,7 @@ use aspen_model::{ClusterId, Founders, Founding, NodeId};
 use super::{Action, Context, Event, Level, Observation, Record};
 use crate::bootstrap::founding::{Answers, BootstrapView, Verdict, verdict};
 
-/// An initial member without a log.
+/// Runs the cluster bootstrap for an initial member that has no Raft log yet.
 pub(super) struct Founder {
     founders: Founders,
     stage: Stage,
@@ -35,8 +35,8 @@ impl Founder {
     }
 
     pub fn tick(&mut self, cx: &mut Context, node: &Observation) {
-        // A node that waits to be admitted to an existing cluster stops polling the initial members, which would report it as an
-        // unknown peer.
+        // A node that waits to be admitted to an existing cluster stops polling the initial members. They would otherwise report
+        // it as an unknown peer.
         if matches!(self.stage, Stage::Idle) && !node.has_log && !node.is_kept_out {
             cx.act(Action::AskFounders(self.others(node)));
             self.stage = Stage::Asking;

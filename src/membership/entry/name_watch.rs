@@ -18,34 +18,37 @@ use super::{Action, Context, Failure, Keys, Level, Observation, Record};
 use crate::bootstrap::by_name::{Affiliation, Decision, Polled, Reached, decide};
 use crate::lineage::findings::other_cluster_action;
 
-/// The code of the finding that a host name in `initial_cluster` leads to a node of another cluster.
+/// The finding code, as `aspen doctor` shows it, for a host name in `initial_cluster` at which a node of another cluster answers.
 pub(super) const LISTS_OTHER_CLUSTER: &str = "other_cluster";
 pub(super) const NAME_MISMATCH: &str = "name_mismatch";
 
-/// Pause between two polls of a name whose member is not connected.
+/// Pause between two polls of a host name in `initial_cluster`, while the member with that name is unknown or not connected.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 const _: () = assert!(4 * POLL_INTERVAL.as_millis() < DIALED_AS_VALID.as_millis());
 
-/// Pause between two polls of all names. It is long, so that an idle cluster stays quiet.
+/// Pause between two polls of all host names in `initial_cluster`. The pause is long so that an idle cluster causes little traffic.
 pub(super) const ALL_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Pause between two polls of all host names, while some name does not lead to the member that is recorded for it.
+/// Replaces `ALL_INTERVAL` while some host name does not lead to the member that is recorded for it.
 const MISMATCH_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Time after which a name that does not lead to its member is reported. DNS may lag behind a move.
+/// How long a host name may fail to lead to its recorded member before the node reports a warning. The delay gives DNS time to
+/// catch up after a member has moved.
 pub(super) const MISMATCH_REPORTED_AFTER: Duration = Duration::from_secs(30);
 
 /// Polls the host names in `initial_cluster` for a running node, and remembers which nodes answered at each.
 #[derive(Default)]
 pub(super) struct NameWatch {
     is_polling: bool,
-    /// The result of the last poll, kept until the node's state is next observed, because the node may have got a log during the poll.
+    /// The result of the last poll. It is evaluated only at the next `tick`, with a fresh view of the node, because the node may
+    /// have got a Raft log during the poll.
     poll: Option<Vec<Polled>>,
     due: Duration,
     /// When this node, as a member, last began a poll of all host names.
     polled_all_at: Option<Duration>,
-    /// The members that were connected at the last poll of all names, without those that have disconnected or changed addresses since.
+    /// The members that were connected at the last poll of all host names, with their addresses. A member is removed when it
+    /// disconnects or changes its addresses. If the current connections differ from this map, all names are polled again.
     connected: BTreeMap<PublicKey, Vec<SocketAddr>>,
     reached: BTreeMap<String, Vec<Reached>>,
     mismatched_since: BTreeMap<String, Duration>,
@@ -135,7 +138,7 @@ impl NameWatch {
     }
 }
 
-/// The key that is recorded for a name, if it is this node's or a connected member's.
+/// Returns the key that is recorded for the host name `name`, if that key belongs to this node or to a connected member.
 fn connected_holder(node: &Observation, name: &str) -> Option<PublicKey> {
     node.directory.keys.get(name).copied().filter(|key| node.connected.contains_key(key))
 }
@@ -155,7 +158,7 @@ fn mismatch(node: &Observation, name: &str, reached: &[Reached]) -> Option<Strin
         _ if keys.contains(&holder) => return None,
         (Some(Some(other)), _) => format!("leads to node {other}"),
         (Some(None), _) => "leads to a node that is not a member".to_owned(),
-        // Behind NAT, a node may not reach itself under its name.
+        // A failure to reach this node's own host name is not reported, because a node behind NAT may be unable to reach itself.
         (None, [Reached::Failed(reason), ..]) if holder != own => reason.clone(),
         (None, _) => return None,
     };

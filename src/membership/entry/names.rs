@@ -12,14 +12,16 @@ use aspen_model::{ClusterError, ClusterId, ClusterVersion, KvError, Member, Node
 use super::facts::{Directory, Keys, Settings};
 use crate::bootstrap::by_name::{Affiliation, Reached};
 
-/// Time for which the leader must not have heard from a member before another node gets its name: several heartbeats.
+/// A member counts as unresponsive once the leader has not heard from it for this long, which is several heartbeats. Only then
+/// may another node take over its host name.
 const UNRESPONSIVE_AFTER_MS: u64 = 3_000;
 
 /// Why this node refuses a poll or a ticket request from a caller that has dialed its host name. The messages contain no times,
 /// so a repeated refusal has the same text, and the caller logs it only once.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NameRefusal {
-    /// A recovery has replaced this node's cluster, so the caller must neither join it nor bootstrap with this node.
+    /// `aspen-node recover` has replaced this node's cluster with a new one. The caller must neither join the old cluster nor
+    /// bootstrap one with this node.
     #[error("it has stopped serving, because `aspen-node recover` replaced its cluster")]
     Replaced,
     /// This node's Raft stopped before the node belonged to a cluster.
@@ -33,7 +35,8 @@ pub enum NameRefusal {
         "an operator has removed the key {0}. Start the node with a ticket from `aspen ticket new`, or on an empty data directory with a new key"
     )]
     Barred(PublicKey),
-    /// The leader runs an older release, which would give the new node a vote beside the member that it replaces.
+    /// The caller would replace a member, but the leader runs an older release. That leader would make the caller a voter while
+    /// the replaced member still has its vote.
     #[error("the leader runs an older release, so only it can replace a member")]
     OlderLeader,
     /// The caller's host name belongs to a member that still runs.
@@ -41,12 +44,12 @@ pub enum NameRefusal {
         "{0} is the name of node {1}, which has responded within the last seconds. If that node still runs, stop it, or give the new one its own name"
     )]
     Taken(String, NodeId),
-    /// No leader can issue a ticket.
+    /// The cluster has no quorum, so no leader can issue a ticket.
     #[error(
         "the cluster has no quorum. Start the members that still have their data. If a majority has lost it, stop one of the remaining members and run `aspen-node recover` on it"
     )]
     NoQuorum,
-    /// The cluster or the disk has failed.
+    /// A cluster operation or a disk access has failed with this error message.
     #[error("{0}")]
     Failed(String),
 }
@@ -60,10 +63,11 @@ impl From<ClusterError> for NameRefusal {
     }
 }
 
-/// What a running node answers to a poll of its host name: whether it is a member, is ready to bootstrap, or neither.
+/// Returns what a running node answers to a poll of its host name: that it is a member, is ready to bootstrap, or neither.
 ///
 /// # Errors
-/// It has a log, and no cluster.
+///
+/// `NameRefusal::Stopping` if the node is not new, but lacks a cluster ID or a node ID.
 pub fn affiliation(
     settings: &Settings,
     directory: Directory,
@@ -83,13 +87,13 @@ pub fn affiliation(
 
 /// The request for a join ticket from a node that has proved that it knows the cluster secret.
 pub struct Claim<'a> {
-    /// Its key.
+    /// The public key of the node that asks for the ticket.
     pub key: PublicKey,
     /// The caller's host name in `initial_cluster`.
     pub name: &'a str,
     /// The keys that any member, or the replicated state, has recorded for the host name `name`.
     pub holders: &'a [PublicKey],
-    /// Whether an operator has removed its key.
+    /// Whether an operator has removed the requesting node's key from the cluster.
     pub is_barred: bool,
 }
 
@@ -121,8 +125,8 @@ pub fn ensure_may_issue(claim: &Claim<'_>, own_id: NodeId, members: &[Member]) -
 
 /// Returns the key of the node that answered at the host name `name`, if exactly one node answered and it belongs to this cluster.
 ///
-/// A node that has recorded a different name for itself counts only if a member already holds `name` (`is_taken`), because the
-/// two may have swapped their names.
+/// If that node has recorded a different host name for itself, the result is `None` unless `is_taken` is true. `is_taken` means
+/// that a member already holds `name`, so the two members may have swapped their names.
 pub(crate) fn member_at(
     settings: &Settings,
     cluster: Option<ClusterId>,
@@ -143,8 +147,9 @@ pub(crate) fn member_at(
     }
 }
 
-/// Updates `keys`, the recorded key of each host name, from `leads`, the key that has answered at each name. Drops the names
-/// that are not in `names`. A member's name goes to another key only if members have swapped their names.
+/// Merges the results of a poll into `keys`, the recorded key of each host name. `leads` has the key that answered at each name.
+/// Names that are not in `names` are dropped. A name that a member holds gets another key only if members have swapped their
+/// names.
 pub fn assign(keys: &mut Keys, names: &[String], members: &[PublicKey], leads: &Keys) {
     keys.retain(|name, _| names.contains(name));
     let is_moved = |(name, key): &(&String, &PublicKey)| {

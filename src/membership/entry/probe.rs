@@ -8,35 +8,39 @@ use aspen_store::testing::planted::{self, Bug};
 
 use crate::application::Cause;
 
-/// How long a probe waits for more answers after one member has answered. The other nodes may belong to a different cluster.
+/// How long the search for members waits for more answers after one member has answered. It waits because the other nodes may
+/// belong to a different cluster.
 pub const OTHERS_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// A member that has answered a probe.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found {
-    /// Its key and addresses.
+    /// The member's key and addresses.
     pub info: NodeInfo,
-    /// Its cluster.
+    /// The ID of the cluster that the member belongs to.
     pub cluster_id: ClusterId,
-    /// Whether it can reach a leader.
+    /// Whether the member can reach a leader.
     pub has_leader: bool,
-    /// Whether its cluster has ever admitted this machine's key.
+    /// Whether the member's cluster has ever admitted this machine's key.
     pub knows_caller: bool,
 }
 
-/// The nodes to ask which cluster they belong to, in addition to those that the driver knows.
+/// A search for members that this machine can ask for a new node ID. The driver asks these nodes, and any others that it knows,
+/// which cluster they belong to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Probe {
-    /// The nodes that the directory, the settings and the ticket name.
+    /// The nodes to ask, collected from the data directory, the setting `peers` and the join ticket.
     pub nodes: Vec<NodeInfo>,
-    /// Whether to also ask the nodes at all host names. A host that is down delays the probe by seconds.
+    /// Whether to also resolve the host names in the settings, and ask the nodes there. A host that is down delays the probe by
+    /// seconds.
     pub resolves: bool,
     pub(super) own: Option<ClusterId>,
     pub(super) cause: Cause,
 }
 
 impl Probe {
-    /// Whether the machine can ask this member for an ID now, so that the probe waits at most [`OTHERS_TIMEOUT`] for further answers.
+    /// Whether `member`'s answer ends the probe early, because the machine can ask that member for a node ID now. The probe then
+    /// waits at most [`OTHERS_TIMEOUT`] for further answers.
     pub fn is_ended_by(&self, member: &Found) -> bool {
         member.has_leader && self.concerns(member) && may_apply_to(self.cause, member)
     }
@@ -46,9 +50,9 @@ impl Probe {
     }
 }
 
-/// Whether the machine may ask this member for a new ID. A machine with data under its own key asks only a cluster that has
-/// admitted that key before. Any other cluster with the same cluster ID is a fork, and must not make the machine move its data
-/// aside.
+/// Whether the machine may ask this member for a new node ID. An empty machine, or one with a new key, may ask any member.
+/// Otherwise the member's cluster must have admitted the machine's key before. A cluster that has the same cluster ID but never
+/// admitted the key is a fork, and must not make the machine move its data aside.
 pub(super) fn may_apply_to(cause: Cause, member: &Found) -> bool {
     #[cfg(madsim)]
     if planted::has(Bug::HealsIntoFork) {

@@ -1,5 +1,5 @@
-//! Handles a machine that cannot start on its data directory. It repairs the state in place, or asks for a new node ID without
-//! opening its storage.
+//! Handles a machine that cannot start on its data directory. The machine either rebuilds its corrupt state file, or asks for a
+//! new node ID without opening its storage.
 
 use aspen_model::Peer;
 use aspen_store::state::store::STATE_FILE;
@@ -8,11 +8,12 @@ use super::applicant::{Request, Stopped};
 use super::{Action, Context, Directory, Event, Examination, Failure, Level, Settings, Ticket};
 use crate::application::{Cause, Held};
 
-/// The number of corrupt state files in the data directory at which a node stops repairing by itself. Each repair leaves one.
+/// Limits automatic repairs. Each repair leaves the corrupt state file in the data directory. Once there are this many such
+/// files, the node stops repairing by itself.
 pub(super) const REPAIRS_MAX_COUNT: usize = 3;
 
-/// Whether this member has got a new key, and may therefore ask for a new ID: its key differs from the one in its data
-/// directory, and is declared in `peers`.
+/// Whether this member has got a new key, and may therefore ask for a new node ID. The key must differ from the one in the data
+/// directory, and `peers` must declare it as a member's. Healing must be on, and the cluster must have other members.
 pub fn has_new_key(settings: &Settings, directory: &Directory) -> bool {
     directory.key != settings.key
         && settings.heals
@@ -21,7 +22,8 @@ pub fn has_new_key(settings: &Settings, directory: &Directory) -> bool {
         && directory.has_other_members()
 }
 
-/// A machine whose data directory is not open yet.
+/// The startup phase before the data directory is opened. After a failed start or a change of key, it checks the directory, and
+/// then repairs it or asks for a new node ID.
 pub(super) struct Repair {
     directory: Option<Directory>,
     ticket: Option<Ticket>,
@@ -104,7 +106,8 @@ impl Repair {
         self.stopped = Some(Stopped::begin(cx, request, self.ticket.take()));
     }
 
-    /// Whether this node may be one of several members, judging by its files, or by its ticket and settings if the files name no member.
+    /// Whether this node may belong to a cluster with other members. Decides from the members that are recorded in the data
+    /// directory's files. If the files record none, decides from the join ticket and the settings.
     fn may_have_other_members(&self, settings: &Settings) -> bool {
         let is_own = |peer: &Peer| peer.info.public_key == settings.key;
         match &self.found.members[..] {

@@ -18,17 +18,19 @@ use crate::application::{Cause, Decision};
 /// How often a running node checks its own metadata, membership and connections, to see whether it must join or ask for a new ID.
 const OBSERVE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Replaces `OBSERVE_INTERVAL` during a bootstrap. Each check polls the other initial members, unless requests to them are pending.
+/// Replaces `OBSERVE_INTERVAL` while the node is bootstrapping a cluster. At this interval the node also polls the other initial
+/// members, unless its earlier requests to them are still pending.
 const BOOTSTRAP_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How long a joining node only asks to be added under its assigned ID. After that it also asks for a new ID, because the
-/// cluster may have forgotten the assigned one.
+/// For this long after its start, a joining node only asks to be added under its assigned ID. After that it also asks for a new
+/// ID, because the cluster may have forgotten the assigned one.
 const JOIN_ALONE_FOR: Duration = Duration::from_secs(10);
 
-/// A node whose Raft runs.
+/// The membership state machine's phase once Raft is running. It completes the node's bootstrap or join, polls the host names in
+/// `initial_cluster`, and asks for a new node ID when needed.
 pub(super) struct Running {
     began: Duration,
-    /// The last observation, once there is one.
+    /// The latest view of this node's metadata, membership and connections. `None` until the first `Event::Observed`.
     node: Option<Observation>,
     founder: Option<Founder>,
     names: NameWatch,
@@ -39,7 +41,8 @@ pub(super) struct Running {
     is_calling: bool,
     /// When the node next checks whether to ask for a new ID or to be added.
     due: Duration,
-    /// Whether this node may be an intact member. If so, a request for a new ID that no leader answers adds no finding to its status.
+    /// Whether this node may still be a valid member, although it asks for a new ID. If so, its status reports no problem when
+    /// no leader answers that request.
     may_be_member: bool,
     /// Whether a member of a cluster has answered the last request for a new ID.
     has_found_cluster: bool,
@@ -114,7 +117,8 @@ impl Running {
             }
             Event::NotStored(_, reason) => cx.act(Action::Fail(Failure::NotStored(reason))),
             event => {
-                // A newly issued ticket overwrites the secret of the one issued before, so the node stops joining with the old ticket.
+                // The driver holds only one issued ticket secret, and a newly issued ticket overwrites it. So the node stops
+                // using the previously issued ticket to join.
                 let is_issued = matches!(event, Event::Issued(Ok(())));
                 self.joining.take_if(|ticket| is_issued && ticket.secret == Secret::Issued);
                 if let Some(outcome) = self.applicant.step(cx, event) {
@@ -176,7 +180,8 @@ impl Running {
         (self.joining, self.applicant.ticket) = (None, None);
     }
 
-    /// Ends the current round of calls. If the node has not joined yet, its last call asks to be added to the membership.
+    /// Asks to be added to the membership, if this node has not joined yet. Otherwise clears `is_calling`, so that the next
+    /// round of requests can start.
     fn join(&mut self, cx: &mut Context) {
         self.is_calling = self.joining.is_some();
         cx.actions.extend(self.joining.clone().map(Action::Join));
@@ -193,13 +198,15 @@ impl Running {
         };
         let directory = &node.directory;
         let cause = application.cause;
-        // An initial member may agree to a bootstrap during this round, and then find the new cluster before its first election.
+        // This initial member may agree to a bootstrap while its request for an ID is in progress. The request may then find the
+        // new cluster before its first election, so a missing leader is no reason to report a problem.
         let may_yet_agree = cause == Cause::Empty && self.founder.is_some() && !self.has_found_cluster;
         let is_expected = directory.id_was_assigned || directory.founding.is_some() || may_yet_agree;
         self.may_be_member = cause == Cause::Disputed
             || application.refused_boot.is_none() && (cause == Cause::NoLeader || is_expected);
         (self.is_calling, self.cause) = (true, cause);
-        // An empty directory's cluster ID is ignored: it came from the first cluster that connected, which may no longer exist.
+        // The cluster ID in an empty data directory is ignored. It came from the first cluster that connected to this node, and
+        // that cluster may no longer exist.
         let own = directory.cluster_id.filter(|_| cause != Cause::Empty);
         let excluded_from = directory.diverged_from();
         let host = directory.host();
@@ -246,7 +253,8 @@ impl Running {
     }
 }
 
-/// Returns how the marker files must change for this node: write the one for a diverged node, delete all of them, or nothing.
+/// Returns the change to make to the data directory's marker files, if any. A diverged node writes its `Diverged` marker. A node
+/// that has caught up with a leader deletes all markers.
 fn marker(node: &Observation) -> Option<Record> {
     match node.directory.diverged_from() {
         // The divergence is also stored in a marker file, which survives a corruption of the metadata.

@@ -8,7 +8,7 @@ pub enum DeclareError {
     /// The ticket is this node's own.
     #[error("the ticket is this node's own (node {0})")]
     Own(NodeId),
-    /// Another node has this node's id.
+    /// The declared peer has this node's ID, but a different key.
     #[error(
         "the ticket names node {0}, which is this node's ID, but has a different key: give one of the two nodes another ID"
     )]
@@ -28,9 +28,9 @@ pub enum DeclareError {
     OtherKey {
         /// The node ID for which the two keys conflict.
         node_id: NodeId,
-        /// The key that is known.
+        /// The key that this node already knows for that node ID.
         known: PublicKey,
-        /// The key in the ticket.
+        /// The conflicting key, from the ticket or the entry of `peers`.
         given: PublicKey,
     },
     /// The configuration names a node that has been removed from the cluster.
@@ -44,9 +44,9 @@ pub enum DeclareError {
     OtherId {
         /// The key for which the two node IDs conflict.
         key: PublicKey,
-        /// The id that is known.
+        /// The node ID that this node already knows for the key.
         known: NodeId,
-        /// The id in the ticket.
+        /// The conflicting node ID, from the ticket or the entry of `peers`.
         given: NodeId,
     },
 }

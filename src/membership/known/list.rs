@@ -13,13 +13,14 @@ use aspen_store::metadata::PEERS_MAX_COUNT;
 use super::KnownNodes;
 use super::error::{DeclareError, IgnoredPeer};
 
-/// The setting `peers` adds no node once this many are known, so that the metadata keeps capacity for members.
+/// Once this many nodes are known, further entries of the setting `peers` add no node. That leaves capacity in the stored peer
+/// list for the cluster's members.
 const CONFIGURED_MAX_COUNT: usize = PEERS_MAX_COUNT / 2;
 
 /// The setting `peers`.
 #[derive(Clone, Debug, Default)]
 pub struct PeerList {
-    /// Its entries, which may include this node.
+    /// The entries of the setting `peers`, which may include this node.
     pub peers: Vec<Peer>,
     /// Whether the settings declare these peers as the cluster's members. If so, their machines may ask the cluster for a node ID.
     pub declares_members: bool,
@@ -32,12 +33,12 @@ pub enum Origin {
     NoCluster,
     /// The node chose its ID at its start, and the cluster did not assign it.
     OwnId,
-    /// The cluster assigned its ID, and named the members.
+    /// The node joined an existing cluster, which assigned the node's ID and sent it the list of members.
     AssignedId,
 }
 
 impl Origin {
-    /// The origin that a node's metadata records.
+    /// Derives how a node got into its cluster from two fields of its metadata.
     pub fn of(cluster_id: Option<ClusterId>, id_was_assigned: bool) -> Self {
         match cluster_id {
             None => Self::NoCluster,
@@ -52,14 +53,15 @@ impl Origin {
 pub struct AppliedPeers {
     /// The entries of `peers` that were not applied, each with the reason to report.
     pub ignored: Vec<IgnoredPeer>,
-    /// The keys that have lost their IDs, and must be disconnected.
+    /// The keys that must be disconnected, because the new list has overridden the declarations that admitted them.
     pub replaced: Vec<PublicKey>,
 }
 
-/// Fails if an entry of `peers` was ignored because it contradicts another node's ID or key. Use it for a node in no cluster,
-/// which has no membership to show which side is right.
+/// Fails if an entry of `peers` was ignored because it contradicts another node's ID or key. This is meant for a node that is in
+/// no cluster yet. Such a node has no membership from which to learn whether the entry is wrong.
 ///
 /// # Errors
+///
 /// The first contradiction.
 pub fn refuse_contradictions(ignored: &[IgnoredPeer]) -> Result<(), DeclareError> {
     // An entry with this node's key under another ID is tolerated, because a key may be added to the cluster again under a new ID.
@@ -78,7 +80,8 @@ impl KnownNodes {
         self.configure(peers)
     }
 
-    /// Sets the keys that the settings declare as members. A key that leaves the list without having joined is forgotten.
+    /// Sets the keys that the settings declare as members. If a key is no longer in `keys` and has not joined the cluster, its
+    /// peer declaration is dropped.
     fn set_listed(&mut self, keys: BTreeSet<PublicKey>) {
         let mut declared = std::mem::take(&mut self.declared);
         declared.retain(|id, info| {
@@ -94,8 +97,8 @@ impl KnownNodes {
 
     /// Updates each member's entry in `peers` to its current node ID, which changes when a machine rejoins.
     ///
-    /// Drops the entry of a key that is declared as a member, if that key was removed or the entry's ID is taken. That machine
-    /// must ask for a new ID.
+    /// Also drops the entry of a machine that must ask for a new ID. That is a machine which the settings declare as a member,
+    /// but which was removed, or whose listed ID is taken.
     ///
     /// If the cluster has assigned this node's ID (`id_was_assigned`) and the node has seen no membership yet, its stored peers
     /// count as the members.
@@ -115,7 +118,8 @@ impl KnownNodes {
         });
     }
 
-    /// Declares the nodes that `peers` lists. Of two entries that contradict only each other, the first counts.
+    /// Declares each entry of `peers` as a known node. If two entries contradict each other but nothing else, the first is
+    /// applied and the second is ignored.
     fn configure(&mut self, mut peers: Vec<Peer>) -> AppliedPeers {
         let key_of = |known: &Self, node_id| known.recorded_info(node_id).map(|info| info.public_key);
         let before: Vec<_> = self.ids().into_iter().filter_map(|id| Some((id, key_of(self, id)?))).collect();
@@ -166,8 +170,8 @@ impl KnownNodes {
         self.members.log_id.is_some() && self.listed.contains(key) && !self.belongs(node_id)
     }
 
-    /// Removes and returns the earlier declarations that an entry of `peers` with this ID and key overrides: those with the same
-    /// ID or key, unless they are a member's or come from the current `peers`.
+    /// Removes and returns the earlier peer declarations that have the same ID or key as a new entry of `peers`. Declarations of
+    /// past or present members are kept, and so are those from the current `peers` list.
     fn take_overridden(&mut self, node_id: NodeId, key: PublicKey) -> BTreeMap<NodeId, NodeInfo> {
         // Until the log is open, `past_members` shows which of the stored peers are members.
         let (overridden, kept) = std::mem::take(&mut self.declared).into_iter().partition(|(id, info)| {

@@ -1,9 +1,10 @@
 //! Admits the nodes of a "lost" membership: one that this node once signed for a peer, but that its own history lacks.
 //!
-//! Either this node's data directory was rolled back, or the membership's entry was never committed. Once the nodes are
-//! admitted, the hellos that they exchange with this node show which it is.
+//! There are two possible causes: this node's data directory was rolled back, or the membership's log entry was never committed.
+//! Once the nodes are admitted, their hellos (the first messages on a connection) show which cause applies.
 //!
 //! # Invariants
+//!
 //! - A removed member is never admitted here, whether or not its key is still remembered.
 //! - These nodes are not stored, never become past members, and block no declaration of a peer. The next membership in the log
 //!   ends their admission, until they present the signed membership (a voucher) again.
@@ -16,29 +17,30 @@ use super::KnownNodes;
 use crate::members::Members;
 
 impl KnownNodes {
-    /// Whether `key` was certainly never a member's in this node's history. `named_at` is the log ID of a membership that lists the key.
+    /// Whether this node can be sure that `key` has never belonged to a member in its own history. Returns false if in doubt.
+    /// `named_at` is the log ID of a membership that lists the key.
     pub(crate) fn never_had_as_member(&self, key: &PublicKey, named_at: Option<LogId>) -> bool {
         // The list of removed members may be incomplete until the state has applied the log's last membership.
         let Some(former) = self.former.as_ref().filter(|_| self.is_former_current) else { return false };
-        // The state keeps a limited number of removed keys. While removed and current members together are below that limit, it
-        // has evicted none.
+        // The replicated state remembers a limited number of removed keys. If removed and current members together are below
+        // that limit, no key has been evicted yet.
         let remembers_all = former.len() + self.members.nodes.len() + 1 < FORMER_MEMBERS_MAX_COUNT;
         // An evicted key was removed long ago, so it cannot be in a membership that is newer than this node's.
         let cannot_be_forgotten = remembers_all || named_at > self.members.log_id;
         cannot_be_forgotten && !former.contains(key) && !self.members.has_key(key)
     }
 
-    /// Admits the nodes of a membership that this node's history lacks, unless a newer such membership is known. Returns whether
-    /// it did.
+    /// Admits the nodes of `members`, a membership that this node's history lacks, unless a newer such membership is already
+    /// admitted. Returns whether `members` was accepted.
     ///
-    /// The log ID of the membership in this node's own log does not matter, because a forked history may have a higher one.
+    /// `members` is not compared with the membership in this node's own log, because a forked history may have a higher log ID.
     pub(crate) fn admit_lost(&mut self, mut members: Members) -> bool {
         if !self.is_former_current || members.log_id <= self.lost.log_id {
             return false;
         }
         let log_id = members.log_id;
-        // Current members are kept in the lost membership, because one of them may have signed the next newer membership that
-        // the caller presents.
+        // Current members stay in the list too. The peer that presented this membership may present a newer one next, and a
+        // current member may have signed that one.
         let is_current = |node_id: &NodeId, info: &NodeInfo| {
             self.members.nodes.get(node_id).is_some_and(|member| member.public_key == info.public_key)
         };
@@ -52,7 +54,8 @@ impl KnownNodes {
         true
     }
 
-    /// Replaces the membership that this node admits although its history lacks it. Returns the keys that are no longer admitted.
+    /// Sets `lost`, the membership whose nodes this node admits although its own history lacks that membership. Returns the keys
+    /// that are no longer admitted as a result.
     pub(super) fn replace_lost(&mut self, members: Members) -> Vec<PublicKey> {
         let before = std::mem::replace(&mut self.lost, members);
         before.keys().filter(|key| self.admitted(key).is_none()).collect()

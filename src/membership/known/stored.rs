@@ -8,13 +8,13 @@ use super::KnownNodes;
 use super::error::{DeclareError, IgnoredPeer};
 use super::list::{Origin, refuse_contradictions};
 
-/// What a node's metadata has about the others.
+/// What a node's metadata records about other nodes. The known nodes are restored from it at startup.
 #[derive(Clone, Debug)]
 pub struct Stored {
     /// The result of [`KnownNodes::to_store`] in the previous run, or the members that the cluster named when it assigned this
     /// node's ID.
     pub peers: Vec<Peer>,
-    /// The last run's [`KnownNodes::past_members`].
+    /// The keys of all nodes that this node has known as members, as [`KnownNodes::past_members`] returned them in the previous run.
     pub past_members: Vec<PublicKey>,
     /// The initial members that were found at the host names in `initial_cluster`.
     pub initial_members: BTreeMap<NodeId, NodeInfo>,
@@ -23,10 +23,12 @@ pub struct Stored {
 }
 
 impl Stored {
-    /// Checks the entries of `peers` that were ignored at a start.
+    /// Decides whether the entries of `peers` that were ignored at startup must make the start fail. They do only on a node that
+    /// has never been in a cluster.
     ///
     /// # Errors
-    /// The first contradiction, if the node has never been in a cluster.
+    ///
+    /// The first contradiction among the entries, if the node has never been in a cluster.
     pub fn check_list(&self, ignored: &[IgnoredPeer]) -> Result<(), DeclareError> {
         if self.origin == Origin::NoCluster && self.past_members.is_empty() {
             refuse_contradictions(ignored)?;
@@ -58,7 +60,7 @@ impl KnownNodes {
     /// Admits the initial members that were found at the host names in `initial_cluster`. Called if the node has not seen a
     /// membership yet.
     fn declare_initial_members(&mut self, initial: &BTreeMap<NodeId, NodeInfo>) -> Result<(), DeclareError> {
-        // The peers of the last run may have keys that were replaced since.
+        // The stored peers with these IDs are dropped first, because an initial member may have got a new key since they were stored.
         self.declared.retain(|node_id, _| !initial.contains_key(node_id));
         let own_id = self.own.0;
         let mut others = initial.iter().filter(|(node_id, _)| **node_id != own_id);
@@ -69,11 +71,13 @@ impl KnownNodes {
     pub fn to_store(&self) -> Vec<Peer> {
         let peer = |node_id| Some(Peer { node_id, info: self.recorded_info(node_id)?.clone() });
         let known = self.ids().into_iter().filter_map(peer);
-        // A node that is only listed in `peers` is not stored, because the next start may have another list.
+        // A node that `peers` declares as a member, but that is not in the membership, is not stored. The next start may have a
+        // different `peers` list.
         known.filter(|peer| !self.is_only_listed(peer.node_id, &peer.info.public_key)).collect()
     }
 
-    /// All keys that this node has known as members, to be stored. The one that left first comes first.
+    /// Returns the keys of all nodes that this node has known as members, for the caller to store. They are ordered by when they
+    /// left, earliest first.
     pub fn past_members(&self) -> &[PublicKey] {
         &self.past_members
     }

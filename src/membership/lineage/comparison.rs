@@ -9,16 +9,16 @@ use aspen_store::metadata::rollback::DurablePosition;
 use aspen_store::types::{LogId, Vote};
 use serde::{Deserialize, Serialize};
 
-/// The entries of a follower that its leader must compare with its own.
+/// A follower's request that its leader look up these log entries in its own history, to check that their logs agree.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Question {
     /// The last entry that the follower knows to be committed.
     pub committed: Position,
-    /// The last entry of each leader in the uncommitted part of the follower's log.
+    /// The follower's uncommitted entries to check: for each leader that wrote some of them, the last one.
     pub tail: Vec<Position>,
 }
 
-/// The leader's answer.
+/// The leader's answer to a follower's `Question`: which of the follower's log entries the leader has.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reply {
     /// The answering node's vote, which has not changed during the comparison.
@@ -26,29 +26,31 @@ pub struct Reply {
     /// Whether the answering node is the leader. A candidate answers too, so that its first entries as leader need not wait for
     /// a comparison.
     pub leads: bool,
-    /// Its own last committed entry.
+    /// The answering node's last committed entry.
     pub committed: Option<Position>,
-    /// Whether the leader's history has the follower's committed entry, and then the same for each entry of `Question::tail`.
+    /// For each entry in the question, whether the leader's history has it. The first element is for `Question::committed`, and
+    /// the others are for `Question::tail`, in order.
     pub relations: Vec<Relation>,
     /// For each entry of `Question::tail` that the leader lacks, the leader's last entry before it. The follower compares these
     /// with its own log.
     pub shorter: Vec<Position>,
 }
 
-/// What a comparison shows.
+/// The result of comparing a follower's log with its leader's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// The leader's log continues the follower's, so its messages may reach Raft.
     Same,
-    /// Nothing is certain, because the leader has changed meanwhile.
+    /// The comparison proves nothing, for example because the leader has changed meanwhile.
     Inconclusive,
-    /// The leader has forgotten entries that it wrote itself, and has committed nothing in their place yet.
+    /// The leader's data directory was rolled back: it lacks entries that it wrote itself. It has committed nothing in their
+    /// place yet.
     LeaderRolledBack,
-    /// The cluster has gone on without entries that may have been acknowledged.
+    /// The follower holds entries that may have been acknowledged to clients, and the cluster has gone on without them.
     Diverged,
 }
 
-/// What a follower has found by comparing the reply's positions with its own history.
+/// The result of a follower's lookup, in its own history, of the log entries that the leader's `Reply` names.
 #[derive(Clone, Copy, Debug)]
 pub struct Checked {
     /// An entry of [`Reply::shorter`] that the follower has with the same log ID, but with another hash.
@@ -79,15 +81,16 @@ pub fn decide(vote: &Vote, question: &Question, reply: &Reply, checked: Checked)
     }
 }
 
-/// Whether `ids`, the log IDs in a leader's message, show that the leader lacks this node's committed entry `own.log`. That needs no
-/// hash, and so works at every cluster version.
+/// Whether a leader's message shows that the leader lacks this node's last committed entry, `own.log`. `ids` are the log IDs in
+/// the message, and `vote` is its vote. The check uses no hash, and so works at every cluster version.
 pub fn is_contradicted(own: &DurablePosition, vote: &Vote, mut ids: impl Iterator<Item = LogId>) -> bool {
     // A message with an older vote proves nothing, because a deposed leader may well have other entries.
     let Some(committed) = own.log.filter(|_| Some(*vote) >= own.vote) else { return false };
     ids.any(|id| are_of_two_logs(id, committed))
 }
 
-/// Whether no single log can contain both entries. Within one log, log IDs sort in the same order as their indexes.
+/// Whether the two entries must come from different logs. Within one log, log IDs sort in the same order as their indexes, so a
+/// pair that sorts differently cannot share a log.
 pub(super) fn are_of_two_logs(one: LogId, other: LogId) -> bool {
     one.cmp(&other) != one.index.cmp(&other.index)
 }

@@ -1,10 +1,11 @@
-//! What this node remembers of another node's progress, and whether a process of that node has fallen behind it, which proves a
-//! rollback.
+//! Remembers how far another node has progressed, and checks each process of that node against this record. A process that is
+//! behind the record proves that its data directory was rolled back.
 //!
 //! # Invariants
+//!
 //! - Nothing is remembered that a power cut could undo: the uncommitted end of a log never counts.
-//! - A process that is still in its startup checks, or whose history is not compared yet, does not replace the remembered
-//!   process. It may run on a copy of a data directory whose original also runs.
+//! - A new process does not replace the remembered one until it has finished its startup checks and its history has been
+//!   compared. It may run on a copy of a data directory whose original also runs.
 //! - A message proves nothing if a later message may have arrived before it.
 
 #[cfg(test)]
@@ -22,13 +23,15 @@ use super::testimony::Introduction;
 pub(super) struct Evidence {
     /// The other node's last process that has taken part in the cluster, with the furthest log position and vote that it has reported.
     pub known: Option<Process>,
-    /// A later process that was accepted, but does not replace `known` until it reports its position.
+    /// A newer process of the other node, which was accepted provisionally. It replaces `known` only once it reports its durable
+    /// log position.
     on_trial: Option<Process>,
-    /// The boot ID of a process that is not excluded although it was rolled back, because its log was already ahead of this
-    /// node's before the two compared histories. The exemption lasts even after this node catches up.
+    /// The boot ID of a process that was rolled back, but is exempt from exclusion. Its log was already ahead of this node's
+    /// before the two nodes compared their histories. The exemption lasts even after this node catches up.
     pub outgrown_by: Option<u64>,
-    /// Whether the committed entry in `known` was reported by that process itself, and not carried over from the node's previous
-    /// process. A power cut between the two processes may lower the commit index, although the entry stays in the log.
+    /// Whether the process in `known` has itself reported the committed entry that is recorded there. If false, the entry was
+    /// carried over from the node's previous process. The new process may then report a lower commit index without a rollback,
+    /// because a power cut can lower that index while the entry stays in the log.
     has_told: bool,
     /// When `known` or `on_trial` last changed.
     changed_at: Option<Instant>,
@@ -38,9 +41,10 @@ pub(super) struct Evidence {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Weight {
     UpToDate,
-    /// The process was rolled back: its data directory lacks a start, a vote or a committed entry of this remembered process.
+    /// The checked process runs on a rolled-back data directory. The value is the process that this node remembers; the
+    /// directory lacks its start, its vote or its committed entry.
     Behind(Process),
-    /// The introduction may be stale and proves nothing, because another process of the same node was heard meanwhile.
+    /// The check proves nothing. Another process of the same node was heard in the meantime, so the message under check may be stale.
     Overtaken,
 }
 
@@ -49,7 +53,7 @@ impl Evidence {
         Self { known: Some(known), ..Self::default() }
     }
 
-    /// The last process that was accepted.
+    /// Returns the other node's most recently accepted process, even if it was accepted only provisionally.
     pub fn latest(&self) -> Option<Process> {
         self.on_trial.or(self.known)
     }
@@ -58,8 +62,9 @@ impl Evidence {
         [self.known, self.on_trial].iter().flatten().any(|it| is_same(it, process))
     }
 
-    /// Checks whether another node's introduction shows that it was rolled back. The introduction was made after `began`. If
-    /// this node leads, `acknowledged` is the last committed entry that the other node has acknowledged to it.
+    /// Checks whether `other`, another node's report about itself, shows that its data directory was rolled back. `began` is a
+    /// time before that report was made. If this node leads, `acknowledged` is the last committed entry that the other node has
+    /// acknowledged to it.
     pub fn weigh(&self, other: &Introduction, acknowledged: Option<LogId>, began: Instant) -> Weight {
         let next = &other.process;
         let is_newer = self.changed_at.is_some_and(|at| at >= began);
@@ -104,7 +109,8 @@ impl Evidence {
     pub fn accept_on_trial(&mut self, next: Process, began: Instant, now: Instant) {
         let before = self.on_trial;
         if self.known.is_some_and(|known| is_same(&known, &next)) {
-            // The known process still runs, so a process that was on trial before this message is a copy.
+            // The known process still runs. So a different process that was provisionally accepted before this message must be a
+            // copy, and is forgotten.
             self.on_trial = self.on_trial.filter(|_| self.changed_at.is_some_and(|at| at >= began));
         } else {
             self.on_trial = Some(self.on_trial.filter(|on_trial| is_same(on_trial, &next)).unwrap_or(next));
@@ -114,12 +120,14 @@ impl Evidence {
         }
     }
 
-    /// Forgets the other node's known process and its position, so that being behind them no longer counts as a rollback.
+    /// Forgets the other node's remembered process and log position. A process that is behind that position then no longer
+    /// counts as rolled back.
     pub fn forgive(&mut self) {
         self.known = None;
     }
 
-    /// Records the position of a process, and returns the furthest position that its node has reported.
+    /// Records `reached`, the durable position that the process with the boot ID `boot` reports. Returns the furthest position
+    /// that its node has reported.
     pub fn advance(&mut self, boot: u64, reached: DurablePosition, now: Instant) -> DurablePosition {
         let before = self.known;
         if let Some(on_trial) = self.on_trial.filter(|on_trial| on_trial.boot == boot) {
@@ -160,8 +168,9 @@ fn is_same(one: &Process, other: &Process) -> bool {
     (one.incarnation, one.boot) == (other.incarnation, other.boot)
 }
 
-/// Whether the process `next` runs on a copy of the data directory that was made before the process `known` started. Restarts
-/// let such a copy catch up in the number of starts, but its recent boot IDs (`boots`) lack the boot ID of `known`.
+/// Whether the process `next` runs on a copy of the data directory that was made before the process `known` started. The start
+/// count cannot always show this, because restarting the copy raises its count. So this checks whether `boots`, the recent boot
+/// IDs of `next`, has a different ID for the start of `known`.
 fn is_forgotten(known: &Process, next: &Process, boots: &[u64]) -> bool {
     let starts_ago = next.starts.checked_sub(known.starts).and_then(|ago| usize::try_from(ago).ok());
     starts_ago.and_then(|ago| boots.get(ago)).is_some_and(|boot| *boot != known.boot)

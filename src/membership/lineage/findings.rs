@@ -10,18 +10,18 @@ use aspen_store::suggest::{offline_command, quoted_absolute};
 use super::participation::{Objection, Own, Participation};
 use super::testimony::{Introduction, Prospect, Stage};
 
-/// The code of the finding of a node whose data directory was rolled back.
+/// The finding code, as `aspen doctor` shows it, for a node whose data directory was rolled back.
 pub const NODE_ROLLED_BACK: &str = "node_rolled_back";
 
-/// The code of the finding of a node that holds writes which its cluster lacks.
+/// The finding code, as `aspen doctor` shows it, for a node that holds writes which its cluster lacks.
 pub const NODE_DIVERGED: &str = "node_diverged";
 
-/// The code of the finding that too many voters were rolled back to form a quorum. It names the node on which to run `aspen-node
-/// recover`.
+/// The finding code for a cluster in which so many voters were rolled back that the rest cannot form a quorum. The finding names
+/// the node on which to run `aspen-node recover`.
 pub const TOO_MANY_ROLLED_BACK: &str = "too_many_rolled_back";
 
-/// The advice for the operator about a machine that runs in another cluster. It depends on whether `aspen-node recover` has
-/// split the two clusters, which their IDs show.
+/// Returns the advice for the operator about a machine that runs in another cluster. The advice depends on whether `aspen-node
+/// recover` made one of the two clusters from the other, which the cluster IDs show.
 pub(crate) fn other_cluster_action(own: Option<ClusterId>, theirs: ClusterId) -> &'static str {
     if own.is_some_and(|own| own.is_related_to(theirs)) { AFTER_RECOVERY_ACTION } else { UNRELATED_ACTION }
 }
@@ -35,7 +35,7 @@ const UNRELATED_ACTION: &str = "if a machine runs without its volume, stop its n
 pub struct Setting<'a> {
     /// This node's data directory.
     pub dir: &'a Path,
-    /// Whether its settings let an empty node join.
+    /// Whether this node's settings list the members, so that it can rejoin with an empty data directory and no join ticket.
     pub has_list: bool,
 }
 
@@ -50,7 +50,8 @@ impl Setting<'_> {
         format!("stop this node, run `mv {dir} {dir}.old`, and start it {how}")
     }
 
-    /// What an operator can do with a directory whose writes the cluster may lack.
+    /// Returns the operator's options for a data directory whose writes the cluster may lack: keep the cluster's history, read
+    /// the lost writes, or keep this node's history.
     fn choices(&self) -> String {
         let (rejoin, recover) = (self.rejoin(), offline_command("recover", self.dir));
         format!(
@@ -59,7 +60,7 @@ impl Setting<'_> {
     }
 }
 
-/// Why a node's data directory is refused, in a few words.
+/// Returns the message that the data directory of `node_id` was rolled back.
 pub fn rolled_back(node_id: NodeId) -> String {
     format!("the data directory of node {node_id} was rolled back")
 }
@@ -73,7 +74,8 @@ pub fn shown_by(witness: NodeId, node_id: NodeId) -> String {
 }
 
 impl Participation {
-    /// Why this node serves no request, if it is excluded or a member objects to it.
+    /// Returns a message that says why this node refuses all requests: it is rolled back or diverged, or a member suspects it of
+    /// being a copy or rolled back. Returns `None` if neither applies.
     pub fn reason(&self, own: NodeId) -> Option<String> {
         Some(match (self.proofs().exclusion, self.objection) {
             (Some(Exclusion::RolledBack { witness }), _) => {
@@ -123,22 +125,23 @@ impl Participation {
     /// Returns a finding if so many voters were rolled back that the rest are no majority, and so cannot assign them new IDs.
     /// The finding names the node on which to run `aspen-node recover`.
     fn too_many_rolled_back(&self, own: &Own) -> Option<Finding> {
-        // A node also counts as rolled back if it says so itself, because this node adopts no proofs against others once it is
-        // barred itself.
+        // A node also counts as rolled back if it says so itself. This node may have no proof against it, because a rolled-back
+        // node adopts no proofs against others.
         let is_barred = |other: &&Introduction| {
             self.is_barred(other) || other.testimony.as_ref().is_some_and(|it| it.stage == Stage::Barred)
         };
         let answering = self.witnessed.values().map(|it| &it.introduction);
         let mut barred: Vec<NodeId> = answering.filter(is_barred).map(|it| it.node_id).collect();
-        // A voter does not count as rolled back if only a copy is barred, and its original has lately agreed with this node.
+        // A voter does not count as rolled back if a process with its ID has recently agreed with this node's history. The
+        // rolled-back process is then only a copy.
         barred.retain(|node_id| !self.agreed_at.contains_key(node_id));
         barred.extend((self.stage() == Stage::Barred).then_some(own.node_id()));
         barred.retain(|node_id| own.is_voter(*node_id));
         barred.sort_unstable();
         // This node's membership may be outdated, so no recovery is advised while another node reports a working leader.
         let is_served = self.testimonies().any(|(_, it)| it.prospect == Prospect::Serves);
-        // A sole voter is not advised to recover. Only a newer history can prove its rollback, and other nodes may serve that
-        // history without its knowledge.
+        // A sole voter is not advised to recover. Its rollback can only have been proven by a newer history, and other nodes may
+        // be serving that history without this node's knowledge.
         if own.is_quorum(|voter| !barred.contains(&voter))
             || is_served
             || own.has_leader

@@ -42,14 +42,14 @@ use super::testimony::{Introduction, Prospect, Response, Stage, Testimony};
 /// need only recent proofs.
 const PROOFS_MAX_COUNT: usize = 16;
 
-/// The times that the decisions depend on.
+/// The timeouts and intervals that `Participation` uses to decide whether this node votes and serves.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
-    /// For how long a node waits for the answers of the others.
+    /// The timeout of one poll of the other nodes.
     pub ask: Duration,
     /// The leader's heartbeat interval.
     pub heartbeat: Duration,
-    /// For how long a follower elects nobody after it has heard its leader.
+    /// How long a follower refuses to vote for any candidate after it has last heard from its leader.
     pub lease: Duration,
 }
 
@@ -66,21 +66,21 @@ impl Timing {
 pub struct Own {
     /// The time of the event.
     pub now: Instant,
-    /// How this process identifies itself to peers. Its `testimony`, the report on its log and stage, is left out.
+    /// How this process identifies itself to peers. The field `testimony`, which reports on the node's log, is not filled in here.
     pub introduction: Introduction,
-    /// The last entry of its log, or of its state if that is later.
+    /// The last entry of this node's log, or the last entry applied to its state if that is later.
     pub end: Option<LogId>,
-    /// The last entry that it knows to be committed.
+    /// The last log entry that this node knows to be committed.
     pub committed: Option<LogId>,
-    /// The revision of its state.
+    /// The current revision of this node's key-value state.
     pub revision: Revision,
-    /// The last membership in its log.
+    /// The last membership in this node's log, committed or not.
     pub membership: Arc<StoredMembership>,
-    /// The entry of the last committed membership.
+    /// The log ID of the last committed membership.
     pub committed_membership: Option<LogId>,
     /// Whether this node's Raft is in the leader state.
     pub leads: bool,
-    /// Whether it leads a majority, or has lately heard a leader.
+    /// Whether this node is a leader that reaches a majority, or has recently heard from a leader.
     pub has_leader: bool,
     /// Whether this node has caught up with a leader at least once since its start, by applying all that the leader had committed.
     pub has_caught_up: bool,
@@ -95,7 +95,8 @@ impl Own {
         self.introduction.node_id
     }
 
-    /// Whether the voters for which `counts` holds are a majority, of both sets while the membership is joint.
+    /// Whether the voters for which `counts` returns true form a majority. In a joint membership, they must be a majority of
+    /// both the old and the new voters.
     pub(super) fn is_quorum(&self, counts: impl Fn(NodeId) -> bool) -> bool {
         crate::members::is_quorum(&self.membership, counts)
     }
@@ -116,7 +117,7 @@ pub enum Event<'a> {
     Tick,
     /// A poll of the other nodes has ended: every known node has answered or timed out.
     Asked,
-    /// A node has introduced itself.
+    /// Another node has sent its `Introduction`: its identity, and a report on its process and its log.
     Met(&'a Meeting<'a>),
     /// The node with this key and ID has answered that it is in a different cluster than this node.
     Foreign(PublicKey, NodeId, ClusterId),
@@ -125,57 +126,60 @@ pub enum Event<'a> {
     Refused(NodeId),
     /// Another node's process reports its durable position.
     Told {
-        /// Its key.
+        /// The public key of the reporting node.
         key: PublicKey,
         /// The boot ID of the process.
         boot: u64,
-        /// Its last committed entry and its vote.
+        /// The process's last committed entry and its vote.
         reached: DurablePosition,
     },
-    /// A member has answered with the furthest position that this node has ever reported to it.
+    /// A member has answered with the furthest durable position that this node has ever reported to it. If this node now lacks
+    /// that position, its data directory was rolled back.
     Reminded(NodeId, DurablePosition),
     /// This node has compared its log with that of a leader.
     Compared(PublicKey, NodeId, Outcome),
-    /// The members have begun (`true`) or ceased (`false`) to reject this node because it was removed from the cluster.
+    /// With `true`, the members now reject this node because it was removed from the cluster. With `false`, they have stopped
+    /// doing so.
     Removed(bool),
     /// A leader has found that this node runs on a copy: another process with the same node ID takes part in the cluster.
     Copy,
 }
 
-/// What the driver must do, in this order.
+/// The I/O that `Participation::step` asks its caller to carry out, in the order in which it is returned.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Put [`Participation::to_store`] on disk.
     Store,
-    /// Close all connections of a key.
+    /// Close all connections to the node with this key.
     Disconnect(PublicKey),
-    /// Exchange introductions with the other nodes now, which also sends them the proofs of rollbacks.
+    /// Poll the other nodes now. The poll exchanges each side's `Introduction`, which also sends them this node's rollback proofs.
     Ask,
     /// Log that another node's data directory is proven to be rolled back.
     Report(Proof),
-    /// Answer [`Event::Met`] with whether the two nodes connect, and with this node's judgement of the other.
+    /// Answer [`Event::Met`]. The `Verdict` says whether the two nodes may connect. The `Response` tells the other node what
+    /// this node has found out about it.
     Answer(Verdict, Response),
     /// Answer [`Event::Told`] with the furthest durable position that the sending node has reported.
     Remind(DurablePosition),
 }
 
-/// What another node has last said, and when.
+/// The last `Introduction` that another node has sent, and when it arrived.
 #[derive(Clone, Debug)]
 pub(super) struct Witnessed {
     pub introduction: Introduction,
     pub at: Instant,
     /// Since when the other node has been reporting that it reaches no majority.
     no_quorum_since: Option<Instant>,
-    /// When it was last found to have committed other entries than this node.
+    /// When the other node was last found to have committed different entries than this node.
     differed_at: Option<Instant>,
 }
 
-/// Why a member refuses this process without a proof. An objection expires unless the member repeats it.
+/// Why a member refuses this process on suspicion, without a proof of a rollback. An objection expires unless the member repeats it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Objection {
-    /// This member still hears an earlier process of this node.
+    /// The member with this ID still hears from an earlier process of this node, so this process may run on a copied data directory.
     Copy(NodeId),
-    /// This member, of a release before 0.1.4, has refused this node as rolled back without comparing their logs.
+    /// The member with this ID runs a release before 0.1.4. It has refused this node as rolled back without comparing their logs.
     Refused(NodeId),
 }
 
@@ -186,7 +190,7 @@ pub struct Participation {
     started_at: Instant,
     stage: Stage,
     has_asked: bool,
-    /// The voters that this starting node must hear from, as the leader has named them. Once they have answered, it stops
+    /// The voters that this starting node must hear from, according to the leader. Once they have answered, this node stops
     /// waiting for the other nodes.
     awaited: Option<BTreeSet<NodeId>>,
     has_caught_up: bool,
@@ -195,14 +199,14 @@ pub struct Participation {
     proofs: Proofs,
     /// Whether a leader has shown that it has the whole history of this diverged node.
     has_divergence_ended: bool,
-    /// The members that may not have received the newest proof of a rollback.
+    /// The members that may not have received this node's newest rollback proof yet. They are polled even if they are connected.
     untold: BTreeSet<PublicKey>,
     evidence: BTreeMap<PublicKey, Evidence>,
     pub(super) witnessed: BTreeMap<PublicKey, Witnessed>,
     /// For each node ID, when a process with that ID last agreed with this node's history. Old entries expire.
     pub(super) agreed_at: BTreeMap<NodeId, Instant>,
-    /// The known keys whose nodes have lately answered as members of another cluster, each with its node ID, that cluster and
-    /// the time.
+    /// The known nodes that have recently answered as members of another cluster, by key. Each value holds the node's ID, the
+    /// other cluster's ID, and the time of the answer.
     pub(super) foreign: BTreeMap<PublicKey, (NodeId, ClusterId, Instant)>,
 }
 
@@ -236,7 +240,7 @@ impl Participation {
         participation
     }
 
-    /// Takes an event, and returns what to do.
+    /// Handles one event, and returns the actions that the caller must carry out, in order.
     pub fn step(&mut self, own: &Own, event: Event<'_>) -> Vec<Action> {
         let before = self.proofs.clone();
         self.forget_what_is_stale(own.now);
@@ -256,8 +260,8 @@ impl Participation {
                 let furthest = self.evidence.get_mut(&key).map(|it| it.advance(boot, reached, own.now));
                 last.push(Action::Remind(furthest.unwrap_or(reached)));
             }
-            // The position that this node once reported is compared with the end of its log, and not with its commit index,
-            // which a power cut may lower.
+            // The reported position is compared with the end of this node's log. The commit index would not do, because a power
+            // cut may lower it without any rollback.
             Event::Reminded(by, furthest) if own.introduction.process.reached.lacks(&furthest) => {
                 self.bar_itself(own, by);
             }
@@ -273,20 +277,22 @@ impl Participation {
         actions
     }
 
-    /// The stage that decides whether this node votes and serves.
+    /// Returns this node's current `Stage`, which says whether it may vote and serve.
     pub fn stage(&self) -> Stage {
         self.stage
     }
 
-    /// Whether this node waits only because a member still hears an earlier process with its ID. That proves no loss of data.
+    /// Whether this node is held back only on suspicion of being a copy: a member still hears from an earlier process with this
+    /// node's ID. That suspicion proves no loss of data.
     pub fn is_taken_for_copy(&self) -> bool {
         self.proofs.exclusion.is_none() && matches!(self.objection, Some((Objection::Copy(_), _)))
     }
 
     /// Lets a diverged node take part again after its next start, unless its data directory is proven to be rolled back.
     ///
-    /// The node also forgets the positions that other nodes have reported. Positions from an abandoned history would make the
-    /// members look rolled back. Excluding those members would save no write, because a quorum has all that this node holds.
+    /// The node also forgets the log positions that other nodes have reported. Those positions may come from an abandoned
+    /// history, and would then make the members look rolled back. Excluding such members would save no write, because a quorum
+    /// already has every entry of this node.
     pub fn end_divergence(&mut self) {
         if self.stage == Stage::Diverged {
             self.has_divergence_ended = true;
@@ -299,8 +305,8 @@ impl Participation {
         let mut proofs = self.proofs.clone();
         if let Some((_, own)) = proofs.owner.filter(|_| self.has_divergence_ended) {
             proofs.exclusion = None;
-            // Drops this node's own proofs against other nodes. Under release 0.1.4, a diverged node makes such proofs against
-            // intact members, from what it saw of the other history.
+            // Drops the rollback proofs that this node has made against other nodes. Under release 0.1.4, a diverged node makes
+            // such proofs against intact members, based on positions from the other history.
             proofs.known.retain(|proof| proof.witness != own || proof.node_id == own);
         }
         proofs
@@ -316,13 +322,13 @@ impl Participation {
         self.evidence.iter().filter_map(|(key, evidence)| Some((*key, evidence.known?)))
     }
 
-    /// The last accepted process of a key.
+    /// Returns the most recently accepted process of the node with this key.
     pub fn process_of(&self, key: &PublicKey) -> Option<Process> {
         self.evidence.get(key)?.latest()
     }
 
-    /// Whether the node with this key may stay connected: this node is not excluded, and that node's last accepted process is
-    /// not proven to be rolled back.
+    /// Whether the node with this key may stay connected. False if this node is excluded from its cluster, or if the other
+    /// node's last accepted process is proven to be rolled back.
     pub fn still_accepts(&self, key: &PublicKey) -> bool {
         let Some(process) = self.process_of(key) else { return !self.stage.is_excluded() };
         let introduction =
@@ -336,17 +342,20 @@ impl Participation {
             && !introduction.is_some_and(|it| self.is_barred(it))
     }
 
-    /// Whether each poll for introductions goes to all known nodes, and not only to the members that are not connected.
+    /// Whether this node's polls go to all known nodes. They do until it has caught up with a leader, and whenever its stage is
+    /// not `Member`. Otherwise connected members need not be polled.
     pub fn asks_all(&self) -> bool {
         !self.has_caught_up || self.stage != Stage::Member
     }
 
-    /// Whether a member must be called although it is connected, because it may not know the newest proof of a rollback.
+    /// Whether the member with this key may not have received the newest rollback proof yet. If so, it must be polled even
+    /// though it is connected.
     pub fn is_untold(&self, key: &PublicKey) -> bool {
         self.untold.contains(key)
     }
 
-    /// What this node says about itself, if it has a log. `committed` is the position of [`Own::committed`].
+    /// Builds this node's report to a peer: how far its log goes, whether it votes and serves, and which rollbacks it knows of.
+    /// Returns `None` if the node has no log. `committed` is the position of [`Own::committed`].
     pub fn testimony(
         &self,
         own: &Own,
@@ -380,10 +389,10 @@ impl Participation {
         self.proofs.known.iter().any(|proof| other.is_bound_by(proof))
     }
 
-    /// Whether this node may record positions and proofs that could show other nodes to be rolled back.
+    /// Whether this node may record log positions and proofs that could show other nodes to be rolled back.
     ///
-    /// It may not if it is proven to be rolled back itself, or if one of `proofs` is about to prove that. It may then be a copy
-    /// in a test of a restore, and what the other copies do there says nothing about their originals.
+    /// False if this node is itself proven to be rolled back, either already or by one of `proofs`. It may then be a copy in a
+    /// restore test, and its peers may be copies too. What those copies do says nothing about their originals.
     fn may_learn(&self, own: &Own, proofs: &BTreeSet<Proof>) -> bool {
         #[cfg(madsim)]
         if planted::has(Bug::BarredNodeAccuses) || planted::has(Bug::BarredNodeVotes) {
@@ -402,7 +411,8 @@ impl Participation {
         self.objection = self.objection.filter(|(_, at)| is_fresh(at));
     }
 
-    /// Derives whether this node votes and serves from the proofs of rollbacks and the recent answers of other nodes.
+    /// Recomputes `stage`, which says whether this node votes and serves. The inputs are the rollback proofs and the recent
+    /// answers of other nodes.
     fn settle(&mut self, own: &Own) {
         if let Some(proof) = self.proofs.known.iter().find(|proof| own.introduction.is_bound_by(proof)) {
             self.proofs.exclusion.get_or_insert(Exclusion::RolledBack { witness: proof.witness });
@@ -438,18 +448,18 @@ impl Participation {
             self.stage = Stage::Member;
         }
         if own.has_leader {
-            // Resets the time limit for yielding to a voter with a longer log. Catching up can take longer than that limit, and
-            // the next election needs the full time.
+            // Resets the timer that limits how long this node yields to a voter with a longer log. Catching up with the leader
+            // can take longer than that limit, and the next election needs the full time.
             self.deferring_since = None;
         } else if self.stage == Stage::Deferring {
             self.deferring_since.get_or_insert(own.now);
         }
     }
 
-    /// Excludes this node as diverged if the cluster has gone on without it: a node with different committed entries is serving,
-    /// and too many voters differ from this node to leave it a majority.
+    /// Excludes this node as diverged if the cluster has gone on without it. Two things must hold: a node with different
+    /// committed entries is serving, and so many voters differ from this node that the rest are no majority.
     ///
-    /// A voter does not count as differing if any process with its ID has lately agreed with this node, because the differing
+    /// A voter does not count as differing if any process with its ID has recently agreed with this node, because the differing
     /// process may run on a copy.
     fn stop_if_outvoted(&mut self, own: &Own) {
         #[cfg(madsim)]
@@ -518,7 +528,8 @@ impl Participation {
         }
     }
 
-    /// The actions that follow from a change of the proofs.
+    /// Returns the actions to take if the rollback proofs have changed since `before`: store them, disconnect the nodes that are
+    /// no longer accepted, and send and log any new proofs.
     fn follow_up(&mut self, own: &Own, before: &Proofs) -> Vec<Action> {
         if self.proofs == *before {
             return Vec::new();

@@ -1,7 +1,7 @@
-//! What a node reports about itself so that peers can detect rollbacks. It sends this in each hello, and in each poll for
-//! rollbacks and recoveries.
+//! What a node reports about itself so that peers can detect rollbacks. The node sends this report whenever it connects (in its
+//! hello), and whenever it polls its peers about rollbacks and recoveries.
 //!
-//! These types travel between nodes: fields and variants are only added at the end.
+//! These types are sent between nodes, so new fields and variants may only be added at the end.
 
 use std::collections::BTreeSet;
 
@@ -12,24 +12,27 @@ use aspen_store::metadata::rollback::Process;
 use aspen_store::types::LogId;
 use serde::{Deserialize, Serialize};
 
-/// A process of a node, as it introduces itself.
+/// The message in which a node tells a peer its identity, its current process and the progress of its log. The peer uses it to
+/// detect a rolled-back data directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Introduction {
     /// The ID of the node that introduces itself.
     pub node_id: NodeId,
-    /// Its cluster, if it belongs to one.
+    /// The ID of the node's cluster, if it belongs to one.
     pub cluster_id: Option<ClusterId>,
-    /// The process, and its data directory.
+    /// Identifies the node's current process and the data directory that it runs on.
     pub process: Process,
-    /// The boot IDs of its last starts, the newest first.
+    /// The boot IDs of the node's most recent starts, newest first. A boot ID identifies one run of the node's process.
     pub boots: Vec<u64>,
-    /// The node's report on its log and its stage. It is absent if the node has no log, or runs a release before 0.1.4.
+    /// The node's report on how far its log goes, and whether it votes and serves. Absent if the node has no log, or runs a
+    /// release before 0.1.4.
     pub testimony: Option<Testimony>,
 }
 
 impl Introduction {
-    /// Whether `proof` shows that this node's data directory was rolled back. It does if the refused process (`proof.boot`) has
-    /// run on the directory, and the process that the proof's author remembered (`proof.known_boot`) has not run on it since.
+    /// Whether `proof` shows that the introduced node's data directory was rolled back. The proof must name this node ID, and
+    /// the rolled-back process (`proof.boot`) must have run on the directory. The proof does not apply if the process that its
+    /// author remembered (`proof.known_boot`) has run on the directory since.
     pub(super) fn is_bound_by(&self, proof: &Proof) -> bool {
         let mut boots = [self.process.boot].into_iter().chain(self.boots.iter().copied());
         let newest = boots.find(|boot| [proof.boot, proof.known_boot].contains(boot));
@@ -44,21 +47,21 @@ pub struct Testimony {
     pub stage: Stage,
     /// Whether it can become the leader.
     pub prospect: Prospect,
-    /// The last entry of its log.
+    /// The last entry of the reporting node's log.
     pub end: Option<LogId>,
-    /// The last entry that it knows to be committed.
+    /// The last log entry that the reporting node knows to be committed.
     pub committed: Option<Position>,
-    /// The entry of its last committed membership.
+    /// The log ID of the reporting node's last committed membership.
     pub membership: Option<LogId>,
-    /// The revision of its state.
+    /// The current revision of the reporting node's key-value state.
     pub revision: Revision,
     /// The proofs of rolled-back data directories that the node knows.
     pub proofs: BTreeSet<Proof>,
-    /// The node's judgement of its caller. It is present only in an answer.
+    /// What the reporting node has found out about the node that called it. Present only when this report answers a call.
     pub response: Option<Response>,
 }
 
-/// The states of [`super::participation::Participation`].
+/// Whether a node may vote and serve in its cluster. These are the states of [`super::participation::Participation`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
     /// The node has just started, and polls the others to learn whether it was rolled back. It neither votes, campaigns nor
@@ -71,9 +74,9 @@ pub enum Stage {
     Deferring,
     /// The node takes part in the cluster without restrictions.
     Member,
-    /// Its data directory was rolled back.
+    /// The node's data directory is proven to be rolled back, so the node neither votes nor serves.
     Barred,
-    /// It holds writes that its cluster lacks.
+    /// The node holds writes that its cluster lacks, so it neither votes nor serves.
     Diverged,
 }
 
@@ -90,7 +93,8 @@ impl Stage {
         }
     }
 
-    /// Whether the node neither votes nor acknowledges entries yet.
+    /// Whether the node is still waiting to be cleared of a possible rollback (`Asking` or `Disputed`). Until then it neither
+    /// votes nor acknowledges entries.
     pub fn waits(self) -> bool {
         matches!(self, Self::Asking | Self::Disputed)
     }
@@ -104,22 +108,23 @@ impl Stage {
 /// Whether a node can become the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Prospect {
-    /// It has no vote, or its disk or its state keeps it out of elections.
+    /// The node cannot become the leader: it is not a voter, its disk is unhealthy, or it is excluded or suspected of a rollback.
     None,
-    /// It has not reached a majority that would elect it.
+    /// The node could campaign, but is not in contact with a majority that would vote for it.
     NoQuorum,
-    /// It has reached a majority that would elect it.
+    /// The node is in contact with a majority that would vote for it.
     CanWin,
-    /// It leads a majority, or follows a leader.
+    /// The node is already serving: it is a leader that reaches a majority, or it follows a leader.
     Serves,
 }
 
-/// A node's judgement of its caller.
+/// What a node has found out about a peer that called it. This is sent back to that peer in the answer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Response {
-    /// Whether the two have committed different entries.
+    /// Whether the calling node and the answering node have committed conflicting log entries.
     pub differs: bool,
-    /// Whether an earlier process of the caller's node still answers.
+    /// Whether the answering node still hears from an earlier process with the caller's node ID. If so, the caller may run on a
+    /// copied data directory.
     pub hears_predecessor: bool,
     /// Which voters the caller must hear before it follows this node. It is present if this node leads, and accepts the caller.
     pub lead: Option<Lead>,
@@ -130,7 +135,7 @@ pub struct Response {
 pub enum Lead {
     /// The starting node need not wait for any voter, because a majority follows the leader without it.
     HasQuorum,
-    /// The starting node must hear from these voters. The other voters were already unresponsive while its previous process
-    /// followed this leader.
+    /// The starting node must hear from these voters. The others are left out because they were already unresponsive when the
+    /// node's previous process last answered this leader.
     Awaits(BTreeSet<NodeId>),
 }

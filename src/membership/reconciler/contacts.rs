@@ -14,18 +14,19 @@ use aspen_store::testing::planted::{self, Bug};
 use super::report::Condition;
 use super::view::Contact;
 
-/// Time by which a member that has caught up may trail the leader. It covers a slow link and the age of a report.
+/// A member counts as caught up if it has reached the commit index that the leader had this long ago. The margin allows for a
+/// slow link, and for the age of the member's last report.
 pub const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(3);
 
 /// Time for which a learner must have been caught up and reachable without a break before it becomes a voter.
 /// A voter that comes and goes would weaken the quorum.
 const PROMOTION_AFTER: Duration = Duration::from_secs(3);
 
-/// Time without an answer after which a member counts as unresponsive. Two election timeouts apply instead if they are longer.
-/// No member is removed only because it is unresponsive.
+/// Time without an answer after which a member counts as unresponsive. If two election timeouts are longer than this, they are
+/// the limit instead. No member is removed only because it is unresponsive.
 const SILENT_AFTER: Duration = Duration::from_secs(3);
 
-/// What the leader observes at one moment.
+/// One sample of the leader's commit index, its disk, and each member's replication progress.
 #[derive(Clone, Debug)]
 pub struct Sample {
     /// The time on a monotonic clock.
@@ -40,14 +41,15 @@ pub struct Sample {
 /// What the leader observes of one member.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Progress {
-    /// The age of its last answer, if it has answered.
+    /// The time since the member last answered the leader, or `None` if it has not answered yet.
     pub unheard_for: Option<Duration>,
-    /// The last index that it is known to have on disk.
+    /// The last log index that the leader knows the member to have on disk.
     pub matched_index: Option<u64>,
     pub condition: Condition,
 }
 
-/// The recent commit indexes, and since when each member has been caught up, as the leader remembers them between samples.
+/// What the leader remembers between samples in order to classify its members: its recent commit indexes, and since when each
+/// member has been caught up.
 #[derive(Default)]
 pub struct Contacts {
     /// The leader's sampled commit indexes, oldest first. Of the samples older than `CAUGHT_UP_WITHIN`, only the newest is kept.
@@ -57,8 +59,8 @@ pub struct Contacts {
 
 struct Known {
     since: Duration,
-    /// The commit index when the leader first saw this member. The member counts as caught up only once it has reached this
-    /// index, however recent the entry is.
+    /// The commit index when the leader first saw this member. The member must reach this index to count as caught up, even if
+    /// the entry is newer than `CAUGHT_UP_WITHIN`.
     first_index: u64,
     caught_up_since: Option<Duration>,
 }

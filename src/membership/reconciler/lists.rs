@@ -1,9 +1,11 @@
-//! What the voters' configured member lists (`peers` or `initial_cluster`) say about each machine.
+//! Evaluates the member lists in the voters' settings (`peers` or `initial_cluster`), to decide which machines should be members.
 //!
 //! # Invariants
-//! - A voter without a list abstains. A running voter that has not reported its settings prevents every removal.
-//! - A member that the lists had already dropped before the upgrade to this version is never recorded as declared. So an upgrade
-//!   removes no member.
+//!
+//! - A voter without a list counts neither for nor against a machine. No member is removed while a running voter has not
+//!   reported its settings.
+//! - A member that was taken off the lists before the upgrade to this version is never recorded as having been listed. Only
+//!   members with such a record are removed, so an upgrade removes no member.
 
 use aspen_model::{Declaration, Listed, PublicKey};
 use aspen_store::mvcc::machine::Machine;
@@ -21,7 +23,7 @@ impl Seen {
         listed.public_key == Some(self.key()) || self.machine.entry == Some(listed.entry())
     }
 
-    /// Whether this member is missing from its own list of members.
+    /// Whether this member's own settings have a member list that omits it. That counts as its consent to being removed.
     pub fn agrees_to_leave(&self) -> bool {
         self.list().is_some_and(|list| !list.iter().any(|listed| self.is(listed)))
     }
@@ -37,8 +39,8 @@ impl View {
         self.declarations().find_map(Declaration::setting).unwrap_or("peers")
     }
 
-    /// Counts the voters whose lists have an entry that matches `is_it`, and those whose lists have none. The owner of `key` is left
-    /// out.
+    /// Returns two counts: the voters whose member list has an entry that matches `is_it`, and the voters whose list has no such
+    /// entry. Voters without a list are not counted, nor is the voter with `key`.
     fn support(&self, key: PublicKey, is_it: impl Fn(&Listed) -> bool) -> (usize, usize) {
         let lists = || self.voting().filter(|voter| voter.key() != key).filter_map(Seen::list);
         let with = lists().filter(|list| list.iter().any(&is_it)).count();
@@ -49,8 +51,9 @@ impl View {
         self.voting().all(|voter| voter.declaration.is_some() || voter.contact == Contact::Silent)
     }
 
-    /// Returns the list entry for `key`, if most voters' member lists name that key directly. An entry with a host name that has
-    /// led to the key does not count.
+    /// Returns the member list entry for `key`, if more voters' lists name that key than omit it. The entry must name the key
+    /// directly; a host name that leads to the key does not count. Returns `None` while a responsive voter has not reported its
+    /// list.
     pub fn declared_key(&self, key: PublicKey) -> Option<&Listed> {
         let is_it = |listed: &Listed| listed.host.is_none() && listed.public_key == Some(key);
         let (with, without) = self.support(key, is_it);
@@ -58,13 +61,14 @@ impl View {
         listed.filter(|_| with > without && self.has_all_reports())
     }
 
-    /// Whether the member is missing from the member lists of all other voters, of which at least one has a list.
+    /// Whether no other voter's member list names this member. False if no other voter has a list.
     pub fn is_unlisted(&self, member: &Seen) -> bool {
         matches!(self.support(member.key(), |listed| member.is(listed)), (0, 1..))
     }
 
-    /// Whether the member was once in the configured member lists, and all other reachable voters have taken it off theirs. The
-    /// voters that have done so, which may include the member itself, must be a majority.
+    /// Whether the operator has taken this member off the configured member lists. It must have been listed once, and no other
+    /// reachable voter may still list it. The voters whose lists omit it must be a majority, and the member itself may count
+    /// among them.
     pub fn is_dropped(&self, member: &Seen) -> bool {
         let (_, without) = self.support(member.key(), |listed| member.is(listed));
         let itself = usize::from(self.votes(member) && member.agrees_to_leave());
@@ -80,8 +84,9 @@ impl View {
             && without + itself > self.voters.len() / 2
     }
 
-    /// The largest number of voters that any voter's configured member list names. The lists of voters that the others have
-    /// dropped are ignored. A voter that was once listed is added to the count of its own list, if that list omits it.
+    /// Returns how many voters the cluster is configured to have: the highest count in any voter's member list, without
+    /// permanent learners. The lists of voters that the others no longer list are ignored. If a once-listed voter is missing
+    /// from its own list, that list's count is raised by one.
     pub fn declared_count(&self) -> Option<usize> {
         let staying = self.voting().filter(|voter| !self.is_dropped(voter));
         let itself = |voter: &Seen| usize::from(voter.machine.entry.is_some() && voter.agrees_to_leave());
@@ -96,8 +101,8 @@ impl View {
         members.peek().is_some() && members.all(|member| self.is_permanent_learner(member))
     }
 
-    /// Whether a member is meant to stay a learner. False for a voter that is being removed or is getting a new ID, and for a
-    /// replacement that awaits its vote.
+    /// Whether a member is meant to stay a learner. False for a former voter that is being removed or is getting a new ID. Also
+    /// false for a learner that is about to replace a voter.
     fn is_permanent_learner(&self, member: &Seen) -> bool {
         let is_changing =
             self.departures.iter().any(|(old, new)| *old == member.id || *new == Some(member.id));
@@ -119,7 +124,8 @@ impl View {
     fn current_machine(&self, member: &Seen) -> Machine {
         let mut machine = member.machine.clone();
         if machine.node_id != member.id {
-            // A key with a new node ID keeps its recorded list entry only if its machine had asked for that ID in order to heal.
+            // The key has a new node ID. Its recorded member list entry is kept only if the machine itself asked to replace its
+            // old ID (healing), for example after losing its data.
             let entry = machine.entry.filter(|_| machine.returns_to_vote.is_some());
             machine =
                 Machine { node_id: member.id, entry, is_released: false, returns_to_vote: None, ..machine };

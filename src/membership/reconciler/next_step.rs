@@ -17,7 +17,8 @@ use super::step::{Step, Why};
 use super::verdict::{self, HEALINGS_FREE_COUNT};
 use super::view::{Contact, Seen, View};
 
-/// Default host names of freshly installed systems. Many machines share them, so they do not identify a machine.
+/// Default host names of freshly installed systems. Many machines share them, so two members with such a name are not assumed to
+/// run on the same machine.
 const DEFAULT_HOST_NAMES: [&str; 10] = [
     "",
     "localhost",
@@ -62,7 +63,8 @@ impl<'a> Plan<'a> {
         self.findings.push(Finding::new(Severity::Note, "membership_changes", message, action));
     }
 
-    /// The learners that are to get a vote.
+    /// Returns the learners that are waiting to be promoted to voters. Learners that are leaving, or that are reserved to
+    /// replace a particular voter, are left out.
     fn candidates(&self) -> Vec<&'a Seen> {
         let view = self.view;
         let is_free =
@@ -86,8 +88,8 @@ impl<'a> Plan<'a> {
         view.departures.iter().find_map(|(old, successor)| {
             let old = view.members.get(old)?;
             let remove = |new| Some(Step::Remove { old: vec![old.id], new, why: Why::Requested });
-            // A removal without a successor is completed only if the member has lost its vote. Otherwise it was interrupted
-            // before it changed anything.
+            // A removal without a replacement is finished here only if the member is no longer a voter. If it still is, the
+            // removal was interrupted before it changed anything, and is not resumed.
             let Some(new) = successor else { return remove(None).filter(|_| !view.votes(old)) };
             let new = view.members.get(new)?;
             if view.votes(new) {
@@ -101,7 +103,8 @@ impl<'a> Plan<'a> {
         })
     }
 
-    /// Replaces a member whose machine has joined again with a new key.
+    /// Returns the step that removes an unresponsive member whose machine has joined again with a new key, if that is possible
+    /// now. The new member takes over the old one's vote. If the step must wait, adds a finding that says why.
     fn superseded(&mut self) -> Option<Step> {
         let view = self.view;
         for new in self.candidates().into_iter().filter(|new| new.machine.entry.is_some()) {
@@ -146,7 +149,8 @@ impl<'a> Plan<'a> {
         step
     }
 
-    /// The step that removes members which the voters' configured member lists no longer name, if one is safe now.
+    /// Returns the step that removes members that the operator has taken off the voters' member lists, if such a step is safe
+    /// now. Adds findings for the removals that must wait.
     fn dropped(&mut self) -> Option<Step> {
         let view = self.view;
         let setting = self.view.setting();
@@ -196,8 +200,8 @@ impl<'a> Plan<'a> {
         #[cfg(madsim)]
         let excess = if planted::has(Bug::RemovedBeforeSuccessor) { ready.len() } else { excess };
         let old: Vec<NodeId> = ready.iter().take(excess).map(|old| old.id).collect();
-        // The operator may switch off a dropped voter at any time, so the voters that stay must form a majority without any
-        // dropped voter.
+        // The operator may switch off a voter at any time once it is off the lists. So the responsive voters that are still
+        // listed must form a majority by themselves.
         let staying = view.voting().filter(|voter| voter.answers() && !view.is_dropped(voter)).count();
         let (until, action) = if old.is_empty() {
             ("a declared machine takes its place", "start the new machine, or correct the list")
@@ -280,9 +284,10 @@ impl<'a> Plan<'a> {
 
 /// Whether the members `old` and `new` run on the same machine.
 ///
-/// If both have an entry in the configured member lists, the entries must be equal. Otherwise two conditions must hold: `new` is
-/// the only responsive member with the name or the addresses of `old`, and either `new` awaits its vote or `old` is marked for
-/// removal.
+/// If both have an entry in the configured member lists, those entries must be equal. Otherwise both of these must hold:
+///
+/// - `new` is the only responsive member with the name of `old`, or the only one with its addresses.
+/// - `new` is waiting to become a voter, or `old` is marked for removal.
 fn is_same_machine(view: &View, old: &Seen, new: &Seen) -> bool {
     if let (Some(one), Some(other)) = (&old.machine.entry, &new.machine.entry) {
         return one == other;

@@ -2,7 +2,8 @@
 
 use aspen_model::{Declaration, DiskState, DiskStatus, NodeReport};
 
-/// The code of the finding of a member that refuses entries or a snapshot for lack of disk space. It must stay stable.
+/// The finding code that a member reports when it refuses entries or a snapshot for lack of disk space. The leader matches on
+/// this code, so it must stay stable.
 pub const NO_DISK_SPACE: &str = "no_disk_space";
 
 /// The part of a member's report that the reconciler acts on.
@@ -30,19 +31,19 @@ impl From<&NodeReport> for Report {
             disk: report.disk,
             refuses_data: vitals.is_some_and(|it| it.findings.iter().any(|it| it.code == NO_DISK_SPACE)),
         };
-        // A member that runs an older release sends no declaration, and gets the empty default.
+        // A member that runs an older release does not report what its settings declare, so an empty `Declaration` is used for it.
         Self { declaration: vitals.and_then(|it| it.declaration.clone()).unwrap_or_default(), condition }
     }
 }
 
 impl Condition {
-    /// Whether it has yet to apply this index.
+    /// Whether the member has reported an applied index below `index`. False if it has reported none.
     pub fn is_behind(&self, index: u64) -> bool {
         self.applied_index.is_some_and(|applied| applied < index)
     }
 
-    /// Whether the member's disk would refuse writes that the leader's disk accepts. The test is relative to the leader, so that
-    /// a cluster whose disks are all full can still replace members.
+    /// Whether the member lacks disk space: it refuses replicated data, or its disk would refuse writes that the leader's disk
+    /// accepts. The disk is compared with the leader's so that a cluster whose disks are all full can still replace members.
     pub fn lacks_space(&self, leader: &DiskStatus) -> bool {
         self.refuses_data || self.disk.is_some_and(|disk| fullness(&disk) > fullness(leader))
     }

@@ -8,18 +8,18 @@ use aspen_store::mvcc::machine::Machine;
 use super::view::View;
 use crate::application::{Cause, returns_to_vote};
 
-/// How many times are kept at which a machine has replaced its node ID (healed). The pause between two healings stops growing at
-/// this number.
+/// How many timestamps of past healings are kept for each machine. A healing is a machine's replacement of its node ID. The
+/// required pause between healings grows with the number of recent ones, so this limit also caps that pause.
 pub(super) const HEALINGS_KEPT_COUNT: usize = 7;
 
-/// One step of the reconciler.
+/// A change that the leader's reconciler makes to move the cluster towards its declared or requested membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     FinishJoint,
     /// Transfers the leadership, because the leader is no longer a voter.
     TransferLeadership,
     Promote(Vec<NodeId>),
-    /// Removes members. A learner may get a vote in the same change.
+    /// Removes the members in `old`. If `new` is set, that learner becomes a voter in the same change.
     Remove {
         old: Vec<NodeId>,
         new: Option<NodeId>,
@@ -43,7 +43,8 @@ pub enum Why {
 }
 
 impl Step {
-    /// The step as a change that an operator could request, if it is one.
+    /// Converts this step to the equivalent `MembershipChange` that an operator could request. Returns `None` for `FinishJoint`
+    /// and `TransferLeadership`.
     pub fn change(&self) -> Option<MembershipChange> {
         let (promote, remove) = match self {
             Self::FinishJoint | Self::TransferLeadership => return None,
@@ -54,7 +55,8 @@ impl Step {
         Some(MembershipChange { promote, remove, ..MembershipChange::default() })
     }
 
-    /// Whether this step only finishes a membership change that was begun earlier, and whose request may still be running.
+    /// Whether this step only finishes a membership change that was begun earlier. The request that began that change may still
+    /// be running.
     pub fn is_completion(&self) -> bool {
         matches!(
             self,
@@ -62,7 +64,7 @@ impl Step {
         )
     }
 
-    /// Its label in metrics, which must stay stable.
+    /// Returns the label under which metrics count this step. The labels must stay stable.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::Promote(_) => "promote",
@@ -72,8 +74,8 @@ impl Step {
         }
     }
 
-    /// The machine records to commit before this step. They tell the next leader that the reconciler, and no operator, has
-    /// removed these members.
+    /// Returns the machine records to commit before this step, if it removes members. The records tell the next leader that the
+    /// reconciler removed these members, and not an operator.
     pub fn records(&self, view: &View) -> Vec<(PublicKey, Machine)> {
         let Self::Remove { old, why, .. } = self else { return Vec::new() };
         let mut records = Vec::new();
@@ -82,8 +84,8 @@ impl Step {
             let mut healed_at_ms = [&old.machine.healed_at_ms[..], &[view.now_ms]].concat();
             healed_at_ms.drain(..healed_at_ms.len().saturating_sub(HEALINGS_KEPT_COUNT));
             match why {
-                // An earlier attempt has recorded this change of ID, and may already have demoted the member. So the recorded
-                // wish for a vote is kept.
+                // An earlier attempt has already recorded this change of ID, and may have made the member a learner. The stored
+                // `returns_to_vote` is kept, because the member's present role no longer shows whether it was a voter.
                 Why::Applied(_) if returns_to_vote(&machine, view.now_ms).is_some() => {}
                 Why::Applied(_) => {
                     let returns_to_vote = Some(view.votes(old) || old.wants_vote());
@@ -103,7 +105,7 @@ impl Step {
         records
     }
 
-    /// The step for logs, with the names of the members and the reason.
+    /// Describes this step for the log, with the names of the members and the reason.
     pub fn describe(&self, view: &View) -> String {
         let named = |ids: &[NodeId]| {
             let each = ids.iter().map(|id| id.named(Some(&view.members[id].machine.name)));

@@ -40,12 +40,14 @@ pub struct Dossier {
     /// Whether the node ID in the machine's data directory belongs to a removed member, whatever key that member had.
     pub is_owner_removed: bool,
     pub machine: Option<Machine>,
-    /// The machine's assigned ID and admission record, if it has redeemed a ticket that is not revoked, and is not a member yet.
+    /// The node ID and the admission record of a machine that has been admitted but is not a member yet. Set only if the machine
+    /// has redeemed a ticket that is not revoked.
     pub pending: Option<(NodeId, Admitted)>,
     pub has_open_ticket: bool,
     /// Whether the leader's log contradicts the machine's last committed entry.
     pub has_diverged: bool,
-    /// Whether the leader has committed the applicant's whole log ([`ApplyCall::whole_history`]), with the same running hash.
+    /// Whether the leader has committed the asking machine's entire log ([`ApplyCall::whole_history`]), and the running hashes
+    /// of the two logs match.
     pub has_same_history: bool,
 }
 
@@ -63,12 +65,12 @@ impl Dossier {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Assign it an ID.
+    /// Assign the machine a new node ID.
     Admit {
         wants_vote: bool,
         by_ticket: bool,
     },
-    /// Take this step first, which removes the applicant's old node ID.
+    /// First carry out this step, which removes the asking machine's old node ID from the membership.
     Take(Step),
     /// The machine must wait. Report this reason to it and to the operator.
     Wait(Finding),
@@ -163,8 +165,8 @@ pub fn verdict(view: &View, call: &ApplyCall, dossier: &Dossier) -> Verdict {
         .map_or(Verdict::Take(Step::Remove { old: vec![old.id], new: None, why }), wait)
 }
 
-/// Decides on a machine whose data directory is, or is suspected to be, diverged or a copy. Returns `None` for any other
-/// machine. `member` is the member that has the machine's key.
+/// Decides on a request for a new node ID if the machine's data directory is diverged or a copy, or is suspected of that.
+/// Returns `None` for any other machine. `member` is the member that has the machine's key.
 fn judge_data(
     member: Option<&Seen>,
     application: &Application,
@@ -195,11 +197,11 @@ fn judge_data(
     (application.cause == Cause::Disputed).then_some(Verdict::Answer(Decision::Member))
 }
 
-/// Whether the machine that asks for a new ID runs on a copy of `member`: it has that member's data, and another process has
-/// answered as that member since the request arrived.
+/// Whether the machine that asks for a new ID runs on a copy of `member`'s data directory. It does if it has that member's data,
+/// and another process has answered as that member since the request arrived.
 ///
-/// The leader polls the members after it has collected the requests. So `member.declaration` cannot come from a process that had
-/// exited before the asking process started.
+/// `member.declaration` is the evidence of such an answer. The leader polls the members only after it has collected the
+/// requests. So the answer cannot come from a process that had exited before the asking process started.
 fn is_copy_of(member: &Seen, application: &Application) -> bool {
     let Application { joiner, cause, held, refused_boot, .. } = *application;
     #[cfg(madsim)]
@@ -207,7 +209,8 @@ fn is_copy_of(member: &Seen, application: &Application) -> bool {
         return false;
     }
     let has_its_data = match held.owner {
-        // The data is of an earlier node ID. It counts as a copy unless the member's present ID was assigned to this very applicant.
+        // The data belongs to an earlier node ID. It counts as a copy, unless the member's present ID was assigned to the same
+        // machine that is asking now.
         Some((id, _)) if id != member.id => {
             member.admitted.is_some_and(|it| it.incarnation != joiner.incarnation)
         }
@@ -222,7 +225,8 @@ fn is_copy_of(member: &Seen, application: &Application) -> bool {
         && member.answers()
 }
 
-/// Decides whether a machine whose key is not a member's is admitted, and whether by its key or by its ticket.
+/// Decides whether to admit a machine whose key belongs to no current member. If it is admitted, the result also says whether
+/// that is because of its key or its join ticket.
 fn proof(view: &View, ApplyCall { application, ticket, .. }: &ApplyCall, dossier: &Dossier) -> Verdict {
     let Application { joiner, cause, .. } = *application;
     let by_key = |wants_vote| Verdict::Admit { wants_vote, by_ticket: false };
@@ -266,7 +270,8 @@ pub(super) fn healings(view: &View, member: &Seen) -> impl Iterator<Item = u64> 
     member.machine.healed_at_ms.iter().copied().filter(move |at| recent.contains(at))
 }
 
-/// Why a member's machine may not get a new node ID now (`healing` is off, or it has healed too often), and the advice for the operator.
+/// Returns why the machine of the member `old` may not get a new node ID now, and the advice for the operator. Either `healing`
+/// is off, or the machine has replaced its ID too often recently. Returns `None` if neither applies.
 pub(super) fn obstacle(view: &View, old: &Seen, forbids_healing: bool) -> Option<(String, String)> {
     if forbids_healing || view.declarations().any(|it| it.forbids_healing) {
         let action =

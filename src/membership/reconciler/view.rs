@@ -6,15 +6,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use aspen_model::{Admitted, ClusterVersion, Declaration, NodeId, NodeInfo, PublicKey};
 use aspen_store::mvcc::machine::Machine;
 
-/// How a member answers the leader, from the worst to the best.
+/// How responsive and up to date a member is, as the leader sees it. The variants are ordered from worst to best.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Contact {
     Silent,
-    /// It has not answered within an election timeout, but has not been unresponsive for long enough to count as `Silent`.
+    /// The member has not answered within an election timeout, but has not been unresponsive for long enough to count as `Silent`.
     #[default]
     Doubtful,
     Answers,
-    /// It has been caught up for long enough to vote.
+    /// The member has been reachable and caught up for long enough to be promoted to a voter.
     Steady,
 }
 
@@ -24,12 +24,13 @@ pub struct Seen {
     pub id: NodeId,
     pub info: NodeInfo,
     pub contact: Contact,
-    /// Whether its disk keeps it from catching up.
+    /// Whether the member lacks the disk space to catch up with the leader.
     pub lacks_space: bool,
     pub admitted: Option<Admitted>,
     /// The boot ID of the member's last process that the leader has accepted.
     pub boot: Option<u64>,
-    /// What the member's settings declare, if it has reported in this round.
+    /// What the member's settings declare, such as its name and its member list. `None` if the member has not answered the
+    /// leader's latest poll.
     pub declaration: Option<Declaration>,
     pub machine: Machine,
 }
@@ -43,8 +44,8 @@ impl Seen {
         self.contact >= Contact::Answers
     }
 
-    /// Whether the member is to be promoted. It is if it has joined as a future voter, or if it was a voter before an unfinished
-    /// removal that was to give its machine a new ID.
+    /// Whether this member should be promoted to a voter. True if it joined in order to become one. Also true if it was a voter
+    /// before an unfinished removal, whose purpose was to give its machine a new ID.
     pub fn wants_vote(&self) -> bool {
         self.admitted.is_some_and(|admitted| admitted.wants_vote)
             || self.machine.has_released(self.id) && self.machine.returns_to_vote == Some(true)
@@ -55,7 +56,7 @@ impl Seen {
     }
 }
 
-/// The cluster as its leader sees it in one round.
+/// The cluster as its leader sees it in one round of the reconciler. The reconciler makes all of its decisions from this view.
 #[derive(Clone, Debug, Default)]
 pub struct View {
     pub leader: NodeId,
@@ -65,7 +66,8 @@ pub struct View {
     pub members: BTreeMap<NodeId, Seen>,
     /// Members that are to leave, each with the node that replaces it.
     pub departures: BTreeMap<NodeId, Option<NodeId>>,
-    /// The nodes that this leader has admitted because the voters' member lists named them. The lists may drop one before it joins.
+    /// The nodes that this leader has admitted because the voters' member lists named them. This is remembered because a node
+    /// may be taken off the lists before it joins.
     pub admitted_by_list: BTreeSet<NodeId>,
     pub now_ms: u64,
 }
@@ -75,8 +77,9 @@ impl View {
         self.voters.contains(&member.id)
     }
 
-    /// Whether a requested removal has begun: the member's successor has been added or, if it has none, the member has no vote. The
-    /// recorded request alone does not count, because the leader may have failed right after recording it.
+    /// Whether a requested removal of `member` has begun. With a replacement, it has begun once the replacement has been added.
+    /// Without one, it has begun once the member is not a voter. The recorded request alone does not count, because the leader
+    /// may have failed right after recording it.
     pub fn is_departing(&self, member: &Seen) -> bool {
         self.departures.get(&member.id).is_some_and(|successor| match successor {
             Some(new) => self.members.contains_key(new),
@@ -88,7 +91,8 @@ impl View {
         self.members.values().filter(|member| self.votes(member))
     }
 
-    /// How many more failures the voters survive after a change. Returns `None` if no majority of them answers.
+    /// Returns how many more voters could fail without losing the quorum, once `promoted` are voters and `removed` are gone.
+    /// Returns `None` if the responsive voters would not be a majority.
     pub fn tolerance(&self, promoted: &[NodeId], removed: &[NodeId]) -> Option<usize> {
         let voters = || self.voters.iter().chain(promoted).filter(|id| !removed.contains(id));
         voters().filter(|id| self.members[id].answers()).count().checked_sub(voters().count() / 2 + 1)

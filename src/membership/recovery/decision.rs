@@ -1,19 +1,19 @@
 //! Decides whether a member stops after it has heard that `aspen-node recover` ran on another member.
 //!
-//! The member stops unless something shows that its cluster was not lost. Times are by this machine's clock, and the time of the
-//! recovery is computed from its reported age. A clock without a battery stands still during a power cut. So a time that an
-//! earlier process stored counts only if it also agrees with the recovered node's clock.
+//! A recovery assumes that the old cluster is lost, so the member stops unless it has evidence to the contrary. All times are by
+//! this machine's clock, and the time of the recovery is computed from its reported age. A clock without a battery stands still
+//! during a power cut. So a time that an earlier process stored counts only if it also agrees with the recovered node's clock.
 
 use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-/// How far the recovered node's clock may be ahead of this node's. The tolerance is safe, because no operator runs `recover`
-/// this soon after a power cut.
+/// How far the recovered node's clock may be ahead of this node's, when a time that an earlier process stored is compared with
+/// the time of a recovery. The tolerance is safe, because no operator runs `recover` this soon after a power cut.
 const CLOCK_AHEAD_MAX_MS: u64 = 30_000;
 
-/// What a member does about another member's recovery. A decision only ever changes to a later variant. It is stored and sent,
-/// and must stay stable.
+/// Whether a member stops or keeps serving after `aspen-node recover` has run on another member. A decision only ever changes to
+/// a later variant. It is stored on disk and sent to peers, so its format must stay stable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Decision {
     /// The member does not decide yet, because its cluster may just be electing a leader.
@@ -25,7 +25,7 @@ pub(super) enum Decision {
     Keep,
 }
 
-/// What a member knows about its cluster around a recovery.
+/// What a member knows about its cluster at the time of another member's recovery. The member decides from this whether to stop.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Evidence<'a> {
     pub recovered_at_ms: u64,
@@ -35,12 +35,13 @@ pub(super) struct Evidence<'a> {
     pub was_running: bool,
     /// The times during which this member has seen a quorum.
     pub quorum_ms: &'a [RangeInclusive<u64>],
-    /// Whether the last span of `quorum_ms` will be extended if a leader is elected now.
+    /// Whether this member has seen a quorum so recently that an election now would extend the last span of `quorum_ms`, instead
+    /// of starting a new one.
     pub is_quorum_recent: bool,
     /// When this node last saw a new process with the recovered node's key connect as a member. A time after the recovery shows that
     /// `recover` ran on a copy of that node's data directory.
     pub original_seen_at_ms: Option<u64>,
-    /// Whether this process itself, and not an earlier one, has seen the recovered node's key connect as a member.
+    /// Whether `original_seen_at_ms` was recorded by this process, and not by an earlier process of this node.
     pub has_seen_original: bool,
     /// Whether this cluster has removed the recovered node.
     pub is_removed: bool,

@@ -1,18 +1,20 @@
-//! The findings that a recovered node and the members of its old cluster report about each other. A node is passed as a label
-//! with its ID and name.
+//! The findings that a recovered node and the members of its old cluster report about each other. Arguments such as `own` and
+//! `recovered` are display labels that hold a node's ID and name.
 
 use std::path::Path;
 
 use aspen_model::{ClusterId, Finding, NodeId, Severity};
 use aspen_store::suggest::{offline_command, quoted_absolute};
 
-/// The source and the code of the finding of a node that has stopped, because a recovery has replaced its cluster.
+/// The finding code for a node that has stopped because `aspen-node recover` has replaced its cluster. The same string names the
+/// source of that finding.
 pub const CLUSTER_REPLACED: &str = "cluster_replaced";
 
-/// The code of the note that a node was recovered, and is still the only member of its new cluster.
+/// The finding code for a node that `aspen-node recover` has made into a new cluster, and that is still its only member.
 pub const NODE_RECOVERED: &str = "node_recovered";
 
-/// The note of a recovered node that no other machine has joined yet. `has_list` says whether its settings let an empty node join.
+/// Builds the finding that a recovered node reports while it is the only member of its new cluster. `has_list` says whether its
+/// settings list the members, so that the other machines can join without a ticket.
 pub(super) fn recovered_alone(own: &str, from: ClusterId, has_list: bool) -> Finding {
     let message = format!(
         "node {own} was recovered from cluster {from}, and has the only copy of its new cluster's data"
@@ -25,7 +27,8 @@ pub(super) fn recovered_alone(own: &str, from: ClusterId, has_list: bool) -> Fin
     Finding::new(Severity::Note, NODE_RECOVERED, message, action)
 }
 
-/// The finding of an old member that has stopped. `has_list` says whether its settings let an empty node join.
+/// Builds the finding that a member reports after it has stopped, because `aspen-node recover` made a new cluster of the node
+/// `recovered`. `has_list` says whether its settings list the members, so that it can rejoin without a ticket.
 pub(super) fn stopped(own: &str, recovered: &str, dir: &Path, has_list: bool) -> Finding {
     let message = format!(
         "node {own} has stopped serving and keeps its data, because `aspen-node recover` made a new cluster of node {recovered}"
@@ -42,7 +45,8 @@ pub(super) fn stopped(own: &str, recovered: &str, dir: &Path, has_list: bool) ->
     Finding::new(Severity::Critical, CLUSTER_REPLACED, message, action)
 }
 
-/// The finding of a member whose cluster keeps serving despite a recovery.
+/// Builds the finding that a member reports if its cluster keeps serving, although `aspen-node recover` made a second cluster of
+/// the node `recovered`.
 pub(super) fn recovered_node(recovered: &str) -> Finding {
     let message = format!(
         "`aspen-node recover` made a second cluster of node {recovered} or of a copy of it, and both clusters accept writes"
@@ -51,7 +55,7 @@ pub(super) fn recovered_node(recovered: &str) -> Finding {
     Finding::new(Severity::Critical, "recovered_node_runs", message, action)
 }
 
-/// The finding of a recovered node that has met a member of its old cluster.
+/// Builds the finding that a recovered node reports when `old`, a member of its previous cluster, still runs on that cluster's data.
 pub(super) fn old_member(own: &str, old: NodeId, has_stopped: bool) -> Finding {
     let state = if has_stopped { "has stopped serving" } else { "may accept writes that this cluster lacks" };
     let message = format!(

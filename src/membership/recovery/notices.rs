@@ -10,7 +10,7 @@ use super::record::{Heard, RECOVERIES_MAX_COUNT, Record, Recovery};
 /// The largest size of all notices together with their signature. One notice takes less than 128 bytes.
 pub const NOTICES_MAX_BYTES: u64 = 128 * (2 * RECOVERIES_MAX_COUNT as u64 + 2);
 
-/// The recoveries that a node has made or heard of.
+/// The message in which a node tells a peer about runs of `aspen-node recover`: its own, and those that it has heard of.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Notices {
     cluster_id: ClusterId,
@@ -25,7 +25,7 @@ struct Notice {
 }
 
 impl Notices {
-    /// The notices that a node of the cluster `cluster_id` sends.
+    /// Builds the notices that a node sends, one for each recovery in its `record`. `cluster_id` is the node's current cluster.
     pub fn of(record: &Record, cluster_id: ClusterId, now_ms: u64) -> Self {
         let own = record.own.keys().map(|it| (*it, it.at_ms, Decision::Wait));
         let heard = record.heard.iter().map(|(it, heard)| (*it, heard.at_ms, heard.decision));
@@ -34,8 +34,9 @@ impl Notices {
         Self { cluster_id, notices: own.chain(heard).map(notice).collect() }
     }
 
-    /// Adds to `record` the recoveries from this node's cluster (`own`) that the member `author` reports. If `author` has left
-    /// the cluster through a recovery, returns that recovery.
+    /// Merges these notices, which the member `author` has sent, into this node's `record`. Only recoveries from this node's
+    /// cluster (`own`) count. If `author` has itself left the cluster through a recovery, only its own recoveries count, and the
+    /// last of them is returned.
     pub(super) fn note_in(
         &self,
         record: &mut Record,
@@ -60,8 +61,9 @@ impl Notices {
         last.filter(|_| has_left)
     }
 
-    /// Checks whether `author` is a member of a cluster that this node has left through a recovery, and still runs on that
-    /// cluster's data. If so, returns its ID and whether it has stopped. `author` may have been recovered too.
+    /// Checks whether `author`, the sender of these notices, still runs on the data of a cluster that this node has left through
+    /// a recovery. If so, returns its node ID in that cluster, and whether it has stopped serving. This also applies if `author`
+    /// has been recovered from that cluster too.
     pub(super) fn old_member(&self, record: &Record, author: PublicKey) -> Option<(NodeId, bool)> {
         let is_of = |from| self.cluster_id == from || self.notices.iter().any(|it| it.recovery.from == from);
         let mut lost = record.own.iter().filter(|(own, _)| is_of(own.from)).flat_map(|(_, lost)| lost);

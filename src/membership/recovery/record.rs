@@ -10,23 +10,24 @@ use serde::{Deserialize, Serialize};
 
 use super::decision::Decision;
 
-/// The maximum number of its own recoveries that a node remembers, and also of other nodes' recoveries. Few clusters ever see a
-/// second recovery.
+/// A node remembers at most this many of its own recoveries, and at most this many recoveries of other nodes. Few clusters ever
+/// see a second recovery.
 pub(super) const RECOVERIES_MAX_COUNT: usize = 16;
 
-/// The number of remembered periods with a quorum. Each start begins a period, and all fit into one block of the disk.
+/// The maximum number of time spans with a quorum that a node remembers. Each start of the node begins a new span. This many
+/// spans fit into one disk block.
 const SPANS_MAX_COUNT: usize = 256;
 
 /// One run of `aspen-node recover`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Recovery {
-    /// When it was, in milliseconds since 1970 by the recovered node's clock.
+    /// When the recovery ran, in milliseconds since 1970 by the recovered node's clock.
     pub at_ms: u64,
     /// The cluster that the node left.
     pub from: ClusterId,
     /// The recovered node.
     pub node_id: NodeId,
-    /// Its key.
+    /// The recovered node's public key.
     pub key: PublicKey,
 }
 
@@ -41,10 +42,11 @@ pub(super) struct Heard {
 /// All that a node stores about recoveries and about its cluster's quorum.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
-    /// Whether the node's settings listed the members when it last ran. The offline commands read no settings, so they choose
-    /// their advice by this field.
+    /// Whether the node's settings listed the members when it last ran. Commands that run on a stopped node read no settings, so
+    /// they use this field to choose their advice for the operator.
     pub has_list: bool,
-    /// This node's own recoveries, each with the members that the recovery removed and that have not joined again with the same key.
+    /// The recoveries that were run on this node. Each maps to the members that it removed, except those that have since joined
+    /// again with the same key.
     pub(super) own: BTreeMap<Recovery, Vec<Peer>>,
     pub(super) heard: BTreeMap<Recovery, Heard>,
     /// For each member, when this node first connected to that member's latest process.
@@ -53,8 +55,8 @@ pub struct Record {
 }
 
 impl Record {
-    /// Records that this node is about to be recovered, which removes the members in `lost`. The record counts only once the
-    /// node has left the old cluster.
+    /// Records that `aspen-node recover` is about to run on this node, and will remove the members in `lost`. The record takes
+    /// effect only once the node has left its old cluster.
     pub fn note_own(&mut self, recovery: Recovery, lost: Vec<Peer>) {
         self.own.retain(|earlier, _| earlier.from != recovery.from);
         if self.own.len() >= RECOVERIES_MAX_COUNT {
@@ -77,7 +79,7 @@ impl Record {
         self.own.values().flatten()
     }
 
-    /// The first of the other nodes' recoveries on which this node has made this decision.
+    /// Returns the earliest recovery of another node for which this node's decision is `decision`, if there is one.
     pub(super) fn with(&self, decision: Decision) -> Option<Recovery> {
         self.heard.iter().find(|(_, heard)| heard.decision == decision).map(|(recovery, _)| *recovery)
     }

@@ -1,6 +1,8 @@
-//! The state machine that says whether a recovery has replaced this node's cluster.
+//! The state machine that decides whether this node must stop serving, because `aspen-node recover` on another member has
+//! replaced its cluster.
 //!
 //! # Invariants
+//!
 //! No decision waits for the disk.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,43 +17,43 @@ pub use super::findings::{CLUSTER_REPLACED, NODE_RECOVERED};
 use super::notices::Notices;
 use super::record::{Heard, Record, Recovery};
 
-/// How long a finding about a recovered node, or about a member of its old cluster, stays after the last contact with that node.
-/// This allows for two failed polls.
+/// How long this node keeps reporting a finding about a recovered node, or about a member of its own old cluster. The time
+/// counts from the last contact with that node, and is long enough for two polls to fail.
 const GONE_AFTER: Duration = Duration::from_secs(7);
 
-/// How far the stored time of the last quorum may lag while a member is disconnected. It is short, because an operator might run
-/// `recover` on that member.
+/// How often this node stores the time at which it last saw a quorum, while a member is disconnected. The interval is short
+/// because an operator might run `recover` on that member. The stored time then shows whether the cluster still had a quorum.
 const SAVE_DEGRADED_INTERVAL_MS: u64 = 2_000;
 
-/// How far the stored time of the last quorum may lag while all members are connected. `recover` can then only run on a copy of
-/// a data directory.
+/// How often this node stores the time at which it last saw a quorum, while all members are connected. The interval can be long,
+/// because `recover` can then only run on a copy of a data directory.
 const SAVE_INTERVAL_MS: u64 = 60_000;
 
-/// The states of a [`Watch`].
+/// Whether this node keeps serving, given the runs of `aspen-node recover` that it has heard of. These are the states of a [`Watch`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Stage {
-    /// No recovery concerns its cluster.
+    /// The node keeps serving: it has heard of no recovery that requires it to stop or to ask the other members.
     #[default]
     Serving,
     /// The node has heard of a recovery, and grants no vote until it has asked the other members about it.
     Asking,
-    /// A recovery has replaced its cluster.
+    /// The node has stopped serving, because `aspen-node recover` on another member has replaced its cluster.
     Stopped,
 }
 
-/// What a node knows at the moment of an event.
+/// This node's clocks, key and membership at the moment of an event. The caller passes them to `Watch` with each event.
 pub struct Own {
     /// The time of the event, on a monotonic clock.
     pub now: Instant,
     /// The time of the event, in milliseconds since 1970.
     pub now_ms: u64,
-    /// Its key.
+    /// This node's public key.
     pub key: PublicKey,
-    /// The other members in its log.
+    /// The key and the node ID of each other member, according to this node's log.
     pub members: BTreeMap<PublicKey, NodeId>,
-    /// The keys from [`Watch::recovered_keys`] that this node has ever known as members.
+    /// The keys of the recovered nodes ([`Watch::recovered_keys`]) that this node has ever known as members.
     pub past_members: BTreeSet<PublicKey>,
-    /// Whether its settings list the members.
+    /// Whether this node's settings list the cluster's members.
     pub has_list: bool,
 }
 
@@ -63,16 +65,18 @@ pub enum Event<'a> {
         since_ms: u64,
         /// The key and the boot ID of each connected member.
         connected: Vec<(PublicKey, u64)>,
-        /// The time since a majority was last known to follow this node's leader.
+        /// The time since this node last knew that a majority followed its leader, if it ever did.
         quorum_age_ms: Option<u64>,
     },
     /// The node with this key has sent the recoveries that it has made or heard of. The cluster ID is that of the receiving node.
     Stated(PublicKey, &'a Notices, ClusterId),
-    /// Every member has answered a poll about recoveries, or timed out. The value has the recoveries that were known when the poll began.
+    /// A poll about recoveries has ended: every member has answered or timed out. The value holds the recoveries that this node
+    /// knew when the poll began.
     Asked(&'a Round),
 }
 
-/// The recoveries that this node had heard of, with its decision on each, when it began to ask the other members.
+/// A copy of the recoveries that this node had heard of when it began a poll of the other members, with its decision on each. It
+/// shows which recoveries that poll has covered.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Round(BTreeMap<Recovery, Heard>);
 
@@ -80,14 +84,15 @@ pub struct Round(BTreeMap<Recovery, Heard>);
 pub struct Watch {
     record: Record,
     started_at: Instant,
-    /// How long this node waits after its start before it may stop for a recovery. The members need that time to answer, and so
-    /// does the original node if `recover` ran on a copy of it.
+    /// The minimum time from this node's start until it may stop because of a recovery. The other members need that time to
+    /// answer. If `recover` ran on a copy of a node, the original node needs that time too.
     ask: Duration,
     /// Time without a leader after which a quorum counts as lost.
     election_ms: u64,
     /// When this process last saw a quorum, in milliseconds since 1970.
     quorum_at_ms: Option<u64>,
-    /// The boot ID of each member's process to which this node was last connected.
+    /// For each member's key, the boot ID of the process that this node was last connected to. A different boot ID shows that
+    /// the member runs a new process.
     boots: BTreeMap<PublicKey, u64>,
     asked: Round,
     recovered_nodes: BTreeMap<Recovery, Instant>,
@@ -96,8 +101,9 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Creates the state machine from the node's stored `record`. Drops the recoveries that do not apply to its present cluster,
-    /// `cluster_id`.
+    /// Creates the state machine from the node's stored `record`. `cluster_id` is the node's current cluster. Other nodes'
+    /// recoveries are kept only if they left that cluster. This node's own recoveries are kept only if it has actually left the
+    /// old cluster.
     pub fn new(
         mut record: Record,
         cluster_id: Option<ClusterId>,
@@ -171,7 +177,8 @@ impl Watch {
         Round(self.record.heard.clone())
     }
 
-    /// Whether the record has changed enough since `saved` to be written again. `is_complete` says whether all members are connected.
+    /// Whether the recovery record has changed enough to be written to disk again. `saved` is the version that was last written.
+    /// `is_complete` says whether all members are connected.
     pub fn is_save_due(&self, saved: &Record, own: &Own, is_complete: bool) -> bool {
         let interval_ms = if is_complete { SAVE_INTERVAL_MS } else { SAVE_DEGRADED_INTERVAL_MS };
         let now = &self.record;
@@ -180,8 +187,9 @@ impl Watch {
             || !own.members.is_empty() && end_ms(now).abs_diff(end_ms(saved)) >= interval_ms
     }
 
-    /// Returns the finding that says why this node has stopped, if it has, and the findings about recovered nodes or members of
-    /// its old cluster. `label` formats a node's name.
+    /// Returns two results. The first is the finding that says why this node has stopped, if it has. The second lists the
+    /// findings about running recovered nodes, and about running members of this node's old cluster. `label` formats a node's
+    /// name.
     pub fn findings(
         &self,
         own: NodeId,
@@ -206,15 +214,16 @@ impl Watch {
         (stopped, kept.chain(old).collect())
     }
 
-    /// The note that this node was recovered. It lasts while the node is the only member. `label` names a node.
+    /// Returns the finding that `aspen-node recover` ran on this node, as long as the node is the only member of its new
+    /// cluster. `label` formats a node's name.
     pub fn own_recovery(
         &self,
         own: &Own,
         node_id: NodeId,
         label: impl Fn(NodeId) -> String,
     ) -> Option<Finding> {
-        // A recovery under an earlier node ID is ignored. Its record remains after the node has got a new ID, when the node at
-        // first knows no member either.
+        // A recovery under an earlier node ID is ignored. Its record stays when the node gets a new ID. The node then knows no
+        // members at first, and would wrongly look like a freshly recovered node.
         let recovery = self.record.own.keys().rfind(|it| it.node_id == node_id && own.members.is_empty())?;
         Some(findings::recovered_alone(&label(node_id), recovery.from, own.has_list))
     }
@@ -267,8 +276,8 @@ impl Watch {
                 is_removed: !is_original
                     && !own.members.contains_key(&recovery.key)
                     && own.past_members.contains(&recovery.key),
-                // If `recover` ran on a copy, the original node needs time to connect. Waiting for the poll is not enough: an
-                // earlier release does not answer it.
+                // Besides the poll, a minimum running time is required. If `recover` ran on a copy, the original node needs that
+                // time to connect. The poll alone may miss the original, because an earlier release does not answer it.
                 has_asked_members: self.asked.0.contains_key(recovery) && running_for >= self.ask,
             };
             let decision = decide(heard.decision, evidence);

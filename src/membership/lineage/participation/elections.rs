@@ -11,12 +11,13 @@ use aspen_store::types::LogId;
 use super::{Own, Participation, Witnessed};
 use crate::lineage::testimony::{Lead, Prospect, Stage, Testimony};
 
-/// The longest time for which a node yields to a voter with a longer log, in units of [`super::Timing::ask`]. It is limited
-/// because that voter may never win.
+/// The longest time for which a node leaves an election to a voter with a longer log, as a multiple of the poll timeout
+/// [`super::Timing::ask`]. The time is limited because that voter may never win.
 const DEFERRING_MAX_ASKS_COUNT: u32 = 15;
 
 impl Participation {
-    /// Whether this node may vote for a candidate with this last entry.
+    /// Whether this node may vote for a candidate whose log ends at `candidates_end`. While this node yields to a voter with a
+    /// longer log, the candidate's log must be at least as long as that voter's.
     pub fn supports(&self, own: &Own, candidates_end: Option<LogId>) -> bool {
         match self.stage {
             Stage::Member => true,
@@ -25,8 +26,8 @@ impl Participation {
         }
     }
 
-    /// The last entry of the longest log among the other voters that answer and can win an election. Returns `None` once this
-    /// node has yielded to a longer log for too long.
+    /// Returns the last entry of the longest log among the other voters that have recently answered and can win an election.
+    /// Returns `None` if there is no such voter, or once this node has waited too long for one to win.
     pub(super) fn longer_log(&self, own: &Own) -> Option<LogId> {
         #[cfg(madsim)]
         if aspen_store::testing::planted::has(aspen_store::testing::planted::Bug::VotesWithoutAsking) {
@@ -40,7 +41,7 @@ impl Participation {
         }
         let can_win = |(other, testimony): &(&Witnessed, &Testimony)| match testimony.prospect {
             Prospect::None => false,
-            // A voter that reaches no majority still counts as able to win for the time of one poll, because the other voters
+            // A voter that cannot reach a majority still counts as able to win for one poll timeout, because the other voters
             // may only just have started.
             Prospect::NoQuorum => {
                 other.no_quorum_since.is_some_and(|since| own.now < since + self.timing.ask)
@@ -87,8 +88,8 @@ impl Participation {
         Some(Lead::Awaits(others.filter(was_responsive).collect()))
     }
 
-    /// The nodes that have lately answered and share this node's history. Nodes that are excluded, or suspected of a rollback,
-    /// are left out.
+    /// Returns the nodes that have recently answered and share this node's history, each with its report. Nodes that are rolled
+    /// back, diverged, or suspected of a rollback are left out.
     fn partners(&self) -> impl Iterator<Item = (&Witnessed, &Testimony)> {
         self.testimonies().filter(|(other, testimony)| {
             let is_out = testimony.stage.is_excluded() || testimony.stage == Stage::Disputed;

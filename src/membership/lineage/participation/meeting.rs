@@ -1,5 +1,5 @@
-//! Handles another node's introduction: first checks whether it shows this node to be rolled back, and then decides whether to
-//! accept the other node.
+//! Handles the `Introduction` that another node sends about its process and its log. First checks whether that message shows
+//! this node to be rolled back, and then decides whether to accept the other node.
 
 use std::time::{Duration, Instant};
 
@@ -16,20 +16,21 @@ use crate::lineage::comparison::are_of_two_logs;
 use crate::lineage::evidence::Weight;
 use crate::lineage::testimony::{Introduction, Lead, Prospect, Response, Stage, Testimony};
 
-/// Another node's introduction, together with what this node knows about that node.
+/// The input for deciding whether to connect to another node: what that node says about itself, and what this node knows about it.
 #[derive(Clone, Debug)]
 pub struct Meeting<'a> {
     /// The other node's key, which belongs to a member or to a declared peer.
     pub key: PublicKey,
     /// What the other node says about its identity, its process and its log.
     pub other: &'a Introduction,
-    /// A time before the other node made its introduction.
+    /// A time at which the other node had not yet built the message in `other`. Anything that this node has learned since may be
+    /// newer than that message.
     pub began: Instant,
-    /// The ID under which the key is admitted.
+    /// The node ID that this node knows for `key`, or `None` if it does not admit the key.
     pub admitted: Option<NodeId>,
     /// The random ID of the data directory that the cluster has recorded for the other node's ID and key.
     pub incarnation: Option<u64>,
-    /// Whether this node's history has never had the other node as a member under its present ID and key.
+    /// True if the other node, with its present ID and key, has never been a member in this node's history.
     pub is_unknown: bool,
     /// The cluster's version.
     pub version: ClusterVersion,
@@ -39,9 +40,9 @@ pub struct Meeting<'a> {
     pub relation: Option<Relation>,
     /// Whether `relation` is absent because the disk was slow or the log was truncated meanwhile, and not because the disk failed.
     pub is_read_unfinished: bool,
-    /// Whether an earlier connection of the key is still open.
+    /// Whether an earlier connection with the other node's key is still open.
     pub is_connected: bool,
-    /// Whether this introduction has already been answered once with [`Verdict::Wait`].
+    /// Whether this is the second check of the other node's message, after the first one returned [`Verdict::Wait`].
     pub has_waited: bool,
 }
 
@@ -55,8 +56,9 @@ impl Meeting<'_> {
         self.relation.is_some_and(|relation| relation != Relation::Contains)
     }
 
-    /// Whether the two nodes have committed different entries. The node that has committed more looks the other's entry up in its
-    /// log. The node that has committed less can only compare the log IDs.
+    /// Whether the two nodes are known to have committed conflicting entries. The node that has committed more finds out by
+    /// looking up the other's last committed entry in its own log, and reports the result. The node that has committed less can
+    /// otherwise only compare the log IDs.
     fn differs(&self, own: &Own) -> bool {
         let theirs = self.testimony().and_then(|it| it.committed).map(|position| position.log_id);
         let can_tell =
@@ -65,8 +67,9 @@ impl Meeting<'_> {
         is_reported || self.is_ahead_or_apart() && theirs.zip(own.committed).is_some_and(can_tell)
     }
 
-    /// Whether the other node is the caller, and this node has not found the caller's last committed entry in its own history. The
-    /// caller compares the two histories only once it has this node's answer.
+    /// Whether the two nodes' histories have yet to be compared. True if the other node made the call, and this node has not
+    /// found that caller's last committed entry in its own history. The caller does its own comparison only once it has this
+    /// node's answer.
     fn is_uncompared(&self) -> bool {
         self.relation != Some(Relation::Contains)
             && self.testimony().is_some_and(|it| it.committed.is_some() && it.response.is_none())
@@ -78,7 +81,8 @@ impl Meeting<'_> {
 pub enum Verdict {
     /// The two nodes connect.
     Accept,
-    /// The other node's earlier process may still run, so its introduction must be checked again after this time.
+    /// An earlier process of the other node may still be running. The caller must wait for this time, and then check the new
+    /// process again.
     Wait(Duration),
     /// The two nodes do not connect.
     Refuse(Refusal),
@@ -96,7 +100,7 @@ pub enum Refusal {
     },
     /// This node knows the other node's key under a different node ID, which is the value, or does not admit the key at all.
     OtherId(Option<NodeId>),
-    /// Its build does not support the cluster's version.
+    /// The other node's build does not support the cluster's version.
     TooOld,
     /// The other node runs on a different data directory than the one that the cluster has recorded for it.
     OtherIncarnation,
@@ -104,7 +108,7 @@ pub enum Refusal {
     RolledBack(NodeId),
     /// The named node, which may be either of the two, may hold writes that its cluster lacks.
     Diverged(NodeId),
-    /// The two have committed different entries.
+    /// The two nodes have committed conflicting log entries.
     Differs,
     /// The other node may run on a copied data directory, because an earlier process with its ID still answers.
     Copy,
@@ -169,7 +173,9 @@ impl Participation {
         differed_at.is_some()
     }
 
-    /// Adopts the proofs of rollbacks that the other node reports, and its judgement of this node, unless their histories may conflict.
+    /// Adopts the rollback proofs that the other node reports, and acts on its `Response` about this node. Both are ignored if
+    /// the two nodes' histories may conflict. If this node is a sole voter, this also checks whether the other node's log proves
+    /// it to be rolled back.
     fn listen(&mut self, own: &Own, meeting: &Meeting<'_>, testimony: &Testimony, differs: bool) {
         let other = meeting.other.node_id;
         if testimony.stage == Stage::Diverged {
@@ -178,8 +184,8 @@ impl Participation {
         if !testimony.stage.is_excluded() && is_sole_voters_future(own, meeting, testimony) {
             self.bar_itself(own, other);
         }
-        // The other node's proofs of rollbacks are ignored if this node's log may have gone on without that node's entries.
-        // Excluding a node could no longer save those entries.
+        // The other node's rollback proofs are ignored if this node's log may have moved on without that node's entries. A
+        // rolled-back node is excluded in order to save such entries, and it would be too late for that.
         let is_overruled = differs
             || meeting.relation.is_none() && testimony.committed.is_some()
             || meeting.relation == Some(Relation::Twin)
@@ -246,9 +252,10 @@ impl Participation {
             (Weight::Behind(known), _)
                 if evidence.outgrown_by == Some(process.boot) || has_outgrown(own, meeting, &known) =>
             {
-                // The caller may be a copy whose original still runs, so the position that this node remembers for it is kept.
-                // The exception is a caller that has a different entry under one of this node's log IDs. Its remembered position
-                // is forgotten at once, because sending it back would make the caller exclude itself as rolled back.
+                // The calling node may be a copy whose original still runs, so this node keeps the log position that it
+                // remembers for that node. The exception is a caller that has a different entry under one of this node's log
+                // IDs. Then the position is forgotten at once. Otherwise this node would send it back, and the caller would
+                // exclude itself as rolled back.
                 if meeting.is_uncompared() && meeting.relation != Some(Relation::Twin) {
                     evidence.outgrown_by = Some(process.boot);
                 } else {
@@ -287,10 +294,11 @@ impl Participation {
     }
 }
 
-/// Whether the other node, although rolled back, is now ahead of this node's log, or has a different entry under the same log ID.
+/// Whether a rolled-back node is exempt from exclusion. It is if it has since got ahead of this node's log, or has a different
+/// entry under the same log ID.
 ///
-/// Such a node is not excluded. Either it has this node's entries too, or a majority has gone on without them. Excluding it
-/// would save no write, and could stop that majority.
+/// In both cases, either the other node has this node's entries too, or a majority has gone on without them. Excluding it would
+/// save no write, and could stop that majority.
 fn has_outgrown(own: &Own, meeting: &Meeting<'_>, known: &Process) -> bool {
     #[cfg(madsim)]
     if planted::has(Bug::OutgrownNodeBarred) {
@@ -301,11 +309,11 @@ fn has_outgrown(own: &Own, meeting: &Meeting<'_>, known: &Process) -> bool {
     meeting.relation == Some(Relation::Twin) || boot != known.boot && is_further
 }
 
-/// Whether the other node is serving, and this node failed to compare their logs. If so, it is not excluded as rolled back until
-/// another attempt has compared them.
+/// Whether the other node is serving clients, and this node has failed to compare their logs. If so, the other node is not
+/// excluded as rolled back until a later attempt has compared the logs.
 ///
-/// A node that is not serving is excluded without that wait, because this node's disk may be failing, and this node may exit
-/// before the next attempt.
+/// A node that is not serving is excluded at once. The comparison may have failed because this node's disk is failing, so this
+/// node may exit before another attempt.
 fn may_serve_other_history(meeting: &Meeting<'_>) -> bool {
     let serves = |it: &Testimony| it.prospect == Prospect::Serves;
     #[cfg(madsim)]
@@ -313,8 +321,8 @@ fn may_serve_other_history(meeting: &Meeting<'_>) -> bool {
     meeting.relation.is_none() && meeting.testimony().is_some_and(|it| it.committed.is_some() && serves(it))
 }
 
-/// Whether this node is a sole voter, and the other node holds committed entries beyond the end of this node's log. Nothing is
-/// committed without the sole voter, so that proves that this node was rolled back.
+/// Whether the other node's log proves that this node, a sole voter, was rolled back. It does if it has committed entries beyond
+/// the end of this node's log, because nothing can be committed without the sole voter.
 fn is_sole_voters_future(own: &Own, meeting: &Meeting<'_>, testimony: &Testimony) -> bool {
     #[cfg(madsim)]
     if planted::has(Bug::SoleVoterIgnoresMembers) {
@@ -322,12 +330,12 @@ fn is_sole_voters_future(own: &Own, meeting: &Meeting<'_>, testimony: &Testimony
     }
     let is_later =
         |theirs: LogId| own.membership.log_id().is_none_or(|own| theirs > own || theirs.index > own.index);
-    // The other node must be the newer one. With an earlier membership and a shorter log, it may itself be left over from an
-    // abandoned history.
+    // The other node's history must be the newer of the two. A node with an earlier membership and a shorter log may itself be
+    // left over from an abandoned history.
     let comes_later =
         meeting.is_unknown || testimony.membership.is_some_and(is_later) || testimony.end > own.end;
-    // Without a hash, `relation` assumes that a purged entry matches. The rollback still shows if the other node has a later
-    // membership than this node's log.
+    // `meeting.relation` can miss the rollback, because without a hash it assumes that a purged entry matches. So the other node
+    // having a later membership than this node's log counts as proof too.
     let index = |membership: Option<LogId>| membership.map(|it| it.index);
     let lacks_membership = index(testimony.membership) > index(*own.membership.log_id());
     own.is_sole_voter() && (lacks_membership || meeting.is_ahead_or_apart() && comes_later)
