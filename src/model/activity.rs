@@ -11,7 +11,7 @@ pub struct Activity {
     pub samples: Vec<ActivitySample>,
 }
 
-/// The load during one interval, which began with the previous sample.
+/// The client load on a node during one sampling interval.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ActivitySample {
     /// The end of the interval, in milliseconds since 1970. It is a multiple of the interval, so the samples

@@ -1,14 +1,15 @@
-//! The requests to a node's agent, which reports on the node and operates it, and the agent's answers.
+//! The requests to a node's agent, and the agent's answers. The agent is the component of each node that reports its status and
+//! runs operations on it, such as making a snapshot.
 //!
-//! Both are sent between nodes as JSON. An answer may get new fields, each with a default, which older nodes
-//! ignore. A request must never get a new field, because an older node would do something other than what was
-//! asked. Add a new kind of request instead.
+//! Both are sent between nodes as JSON. An answer may get new fields, each with a default, which older nodes ignore. A request
+//! must never get a new field, because an older node would do something other than what was asked. Add a new kind of request
+//! instead.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Activity, ClusterStatus, Declaration, DiskStatus, Finding, NodeId, NodeState, Revision, Role};
 
-/// A request to a node's agent.
+/// A request to one particular node to report its status or run an operation. The node's agent component handles it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum AgentRequest {
@@ -37,7 +38,7 @@ pub enum AgentRequest {
     Activity,
 }
 
-/// An agent's answer to a request of the same kind.
+/// A node's answer to an `AgentRequest`. Each variant answers the request variant of the same name.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AgentReply {
@@ -53,16 +54,16 @@ pub enum AgentReply {
     TransferLeader(Election),
     /// The new log filter is in effect.
     SetLogFilter(LogFilterSet),
-    /// The bundle, a JSON object.
+    /// The support bundle: a JSON object with the data for diagnosing the node.
     SupportBundle(serde_json::Value),
     /// The node's load in the last minutes.
     Activity(Activity),
 }
 
-/// A node's status, as its own agent reports it.
+/// A node's status, as the node itself reports it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeReport {
-    /// The version of Aspen that it runs.
+    /// The version of Aspen that the node runs.
     pub version: String,
     /// Time since its process started, in seconds.
     pub uptime_s: u64,
@@ -70,65 +71,66 @@ pub struct NodeReport {
     pub state: NodeState,
     /// A description of the state, for people.
     pub detail: String,
-    /// Its role in Raft.
+    /// The node's role in Raft.
     pub role: Role,
-    /// Its term.
+    /// The node's current Raft term.
     pub term: u64,
-    /// The leader that it follows, or itself.
+    /// The leader that the node knows, if any. This is the node's own ID if it leads.
     pub leader: Option<NodeId>,
-    /// The store's revision on it.
+    /// The current revision of the key-value store on this node.
     pub revision: Revision,
-    /// Last index of its log.
+    /// The index of the last entry in the node's Raft log.
     pub last_log_index: Option<u64>,
-    /// Last index that it knows to be committed.
+    /// The index of the last log entry that the node knows to be committed.
     pub committed_index: Option<u64>,
-    /// Last index that it has applied.
+    /// The index of the last log entry that the node has applied.
     pub applied_index: Option<u64>,
-    /// Last index in its newest snapshot.
+    /// The index of the last log entry that the node's newest snapshot covers.
     pub snapshot_index: Option<u64>,
-    /// Entries that are committed and that it has not applied.
+    /// The number of committed log entries that the node has not applied yet.
     pub lag_entries: u64,
     /// The status of its disk; absent if the node does not monitor its disk.
     pub disk: Option<DiskStatus>,
-    /// The size of its state on disk; absent if the state is in memory.
+    /// The size of the node's key-value state on disk; absent if the state is in memory.
     pub state_bytes: Option<u64>,
-    /// Its current log filter.
+    /// The filter that currently selects which messages the node logs, such as `info,aspen_transport=debug`.
     pub log_filter: String,
-    /// Its network path to each other node.
+    /// The node's network path to each other node.
     pub peers: Vec<PeerPath>,
-    /// Its setting `advertise_client_urls`.
+    /// The URLs that the node advertises to clients: its setting `advertise_client_urls`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub client_urls: Vec<String>,
-    /// The settings and measurements that the choice of a leader and `aspen doctor` use. Absent in the report of an older version.
+    /// The node's settings and measurements that are used to choose a leader, and by `aspen doctor`. Absent if the node runs an
+    /// older version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vitals: Option<NodeVitals>,
 }
 
-/// The `leader_priority` of a node that sets none, or whose version has no such setting.
+/// The default of the setting `leader_priority`. It also applies to a node whose version lacks that setting.
 pub const LEADER_PRIORITY_DEFAULT: u32 = 1;
 
 /// Settings and measurements of a node that other members act on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeVitals {
-    /// Its setting `leader_priority`.
+    /// The node's setting `leader_priority`, which ranks it in the choice of a leader.
     pub leader_priority: u32,
-    /// Whether it has been asked to stop. It still serves while it finishes its requests.
+    /// Whether the node has been asked to stop. It still serves while it finishes its requests.
     pub is_stopping: bool,
     /// The node's progress in a coordinated restart, in which members restart one after another. Absent unless it was asked for
     /// such a restart.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restart: Option<RestartTurn>,
-    /// Its setting `serve_relay`.
+    /// The node's setting `serve_relay`. Present if the node runs a relay server.
     pub serve_relay: Option<String>,
-    /// Its clock, in milliseconds since 1970.
+    /// The node's wall-clock time when it made the report, in milliseconds since 1970.
     pub clock_ms: u64,
     /// The moving average of its log's fsync time, in microseconds; absent before the first fsync.
     pub fsync_us: Option<u64>,
-    /// How stale the node's state is, in milliseconds: how much older it is than the leader's last confirmation that the node
-    /// knows of.
+    /// How far the node's applied state lags behind the leader, in milliseconds. The lag is measured against the latest
+    /// confirmation from the leader that the node has received.
     #[serde(default)]
     pub lag_ms: u64,
-    /// What its settings say about the members. Absent in the report of an older version.
+    /// What the node's settings say about its machine and the cluster's intended members. Absent if the node runs an older version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub declaration: Option<Declaration>,
     /// The problems that only this node can see. On the leader, they include the membership changes that it is making or waiting
@@ -137,19 +139,20 @@ pub struct NodeVitals {
     pub findings: Vec<Finding>,
 }
 
-/// The progress of a member that waits for its turn to restart. The names must stay stable.
+/// A member's progress in a coordinated restart, in which members restart one after another. The variant names are sent as JSON,
+/// and must stay stable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RestartTurn {
     /// The member is serving, and waits for other members to restart first.
     Waiting,
-    /// The member is about to stop, unless its next poll finds a member to wait for.
+    /// The member has claimed the next turn to restart. It is about to stop, unless its next poll finds a member that must go first.
     Claimed,
 }
 
 impl NodeReport {
-    /// Sets `lag_entries` to the distance between the node's applied index and `committed`, which should be
-    /// the highest committed index that any node knows.
+    /// Sets `lag_entries` to the number of log entries up to the index `committed` that the node has not applied. Pass the
+    /// highest committed index that any node knows.
     pub fn count_lag_from(&mut self, committed: Option<u64>) {
         let behind = |index: Option<u64>| index.map_or(0, |index| index + 1);
         self.lag_entries = behind(committed).saturating_sub(behind(self.applied_index));
@@ -208,7 +211,7 @@ pub struct ClusterOverview {
     /// The cluster as the answering node sees it.
     #[serde(flatten)]
     pub status: ClusterStatus,
-    /// All members, by id. Empty in the answer of an older node.
+    /// Each member's own report, or the reason why there is none, ordered by node ID. Empty in the answer of an older node.
     #[serde(default)]
     pub nodes: Vec<NodeView>,
 }
@@ -216,7 +219,7 @@ pub struct ClusterOverview {
 /// A snapshot was made.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotMade {
-    /// The node.
+    /// The node that made the snapshot.
     pub node_id: NodeId,
     /// The last log index that the snapshot covers; absent if no entry has been applied.
     pub snapshot_index: Option<u64>,
@@ -225,7 +228,7 @@ pub struct SnapshotMade {
 /// The result of defragmenting the state's file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FilesCompacted {
-    /// The node.
+    /// The node whose state file was defragmented.
     pub node_id: NodeId,
     /// The file's size before the defragmentation.
     pub before_bytes: u64,
@@ -236,7 +239,7 @@ pub struct FilesCompacted {
 /// The leader after an election or a leadership transfer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Election {
-    /// The node that was asked.
+    /// The node that was asked to campaign, or to transfer its leadership.
     pub node_id: NodeId,
     /// The leader that this node knows, if any.
     pub leader: Option<NodeId>,
@@ -247,7 +250,7 @@ pub struct Election {
 /// The result of changing a node's log filter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogFilterSet {
-    /// The node.
+    /// The node whose log filter was changed.
     pub node_id: NodeId,
     /// The new filter.
     pub filter: String,
@@ -255,32 +258,32 @@ pub struct LogFilterSet {
     pub before: String,
 }
 
-/// Why a request to an agent failed.
+/// Why a request to one particular node (an `AgentRequest`) failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AgentError {
     /// The node is not a member of the cluster.
     #[error("node {node_id} is not a member of the cluster")]
     NotAMember {
-        /// The node.
+        /// The node that the request was addressed to.
         node_id: NodeId,
     },
     /// The node's agent cannot be reached. The request was not sent.
     #[error("the agent of node {node_id} cannot be reached: {reason}")]
     Unreachable {
-        /// The node.
+        /// The node that cannot be reached.
         node_id: NodeId,
         /// Since when it has been unreachable, in milliseconds since 1970.
         since_ms: u64,
         /// Why it cannot be reached.
         reason: String,
     },
-    /// The agent did not answer.
+    /// The node's agent did not answer in time. The operation may still complete.
     #[error(
         "the agent of node {node_id} did not respond within {waited_ms} ms; the operation may still complete"
     )]
     NoAnswer {
-        /// The node.
+        /// The node that did not answer.
         node_id: NodeId,
         /// How long the caller waited.
         waited_ms: u64,
@@ -288,7 +291,7 @@ pub enum AgentError {
     /// The agent is at its limit of concurrent requests.
     #[error("the agent of node {node_id} is at its limit of {in_work} requests in flight")]
     Busy {
-        /// The node.
+        /// The node that refused the request.
         node_id: NodeId,
         /// The number of requests in flight, which is the limit.
         in_work: usize,
@@ -296,9 +299,9 @@ pub enum AgentError {
     /// The node runs a version that does not know the request.
     #[error("node {node_id} runs version {version}, which does not support this request: {reason}")]
     NotUnderstood {
-        /// The node.
+        /// The node that does not know the request.
         node_id: NodeId,
-        /// Its version.
+        /// The version of Aspen that the node runs.
         version: String,
         /// Why it could not decode the request.
         reason: String,
@@ -314,7 +317,7 @@ pub enum AgentError {
     /// The node cannot transfer the leadership, because it is not the leader.
     #[error("node {node_id} is not the leader{}", leader_hint(*.leader))]
     NotLeading {
-        /// The node.
+        /// The node that was asked to transfer the leadership.
         node_id: NodeId,
         /// The leader, if the node knows one.
         leader: Option<NodeId>,
@@ -338,7 +341,7 @@ pub enum AgentError {
     /// The operation has started, but did not finish in time. It may still complete.
     #[error("{what} on node {node_id} has not finished after {waited_ms} ms; it may still complete")]
     NotDone {
-        /// The node.
+        /// The node on which the operation runs.
         node_id: NodeId,
         /// The operation, such as "a snapshot".
         what: String,
@@ -348,14 +351,14 @@ pub enum AgentError {
     /// The operation failed.
     #[error("{what} on node {node_id} failed: {reason}")]
     Failed {
-        /// The node.
+        /// The node on which the operation failed.
         node_id: NodeId,
         /// The operation, such as "a snapshot".
         what: String,
         /// Why it failed.
         reason: String,
     },
-    /// The configured backend has no agents.
+    /// The configured backend does not support operations on individual nodes.
     #[error("the '{backend}' backend does not support operations on individual nodes")]
     UnsupportedByBackend {
         /// The backend.
@@ -364,7 +367,7 @@ pub enum AgentError {
     /// The node has served the request, but runs a version whose answer this build cannot decode.
     #[error("this version cannot decode the response of node {node_id}: {reason}")]
     AnswerNotUnderstood {
-        /// The node.
+        /// The node that sent the answer.
         node_id: NodeId,
         /// The decoding error.
         reason: String,

@@ -7,13 +7,14 @@ use super::{AuthChange, KeyRange, KvError};
 use crate::auth_error::{AuthError, AuthNoun};
 use crate::error::bad;
 
-/// The name of the user, and also of the role, that may do everything. Administering the other users and roles requires them.
+/// The name of the superuser, and also of the role that may do everything. Administering the other users and roles requires this
+/// user and role.
 pub const ROOT: &str = "root";
 
 /// Longest name of a user or a role.
 const NAME_MAX_BYTES: usize = 256;
 
-/// The maximum length of a password's hash, and of the key for user tokens.
+/// The maximum length of a user's password hash.
 pub(crate) const SECRET_MAX_BYTES: usize = 512;
 
 impl From<AuthError> for KvError {
@@ -23,7 +24,7 @@ impl From<AuthError> for KvError {
 }
 
 impl AuthChange {
-    /// A change of users or roles.
+    /// Wraps `change`, a change to users, roles or clients, in an `AuthChange`.
     pub fn new(change: Change) -> Self {
         Self { change: Some(change) }
     }

@@ -3,7 +3,7 @@
 use serde::Deserialize;
 use serde::Serialize;
 
-/// Why a request about users and roles, or one that a user made, was refused.
+/// Why a request failed authentication or authorization, or why a change to users, roles or clients was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum AuthError {
     /// A user tried to log in while authentication is disabled.
@@ -26,18 +26,18 @@ pub enum AuthError {
     /// Users or roles were changed while the request was in progress. The request changed nothing.
     #[error("users or roles changed while the request was in progress")]
     Outdated,
-    /// A name is missing.
+    /// The name of a user, a role or a client is empty.
     #[error("the {what} name is empty")]
     NoName {
         /// The kind of name that is missing.
         what: AuthNoun,
     },
-    /// The name is taken.
+    /// A user, a role or a client with this name already exists.
     #[error("{what} '{name}' already exists")]
     Exists {
         /// Whether it is a user, a role or a client.
         what: AuthNoun,
-        /// Its name.
+        /// The name that is already taken.
         name: String,
     },
     /// No user, role or client has this name.
@@ -45,7 +45,7 @@ pub enum AuthError {
     NotFound {
         /// Whether it is a user, a role or a client.
         what: AuthNoun,
-        /// Its name.
+        /// The name that was not found.
         name: String,
     },
     /// The user does not have the role.
@@ -84,10 +84,10 @@ pub enum AuthError {
         /// A description of its permissions.
         rights: String,
     },
-    /// No client or node has the key or the token.
+    /// The presented key or token belongs to no client or node: it was revoked, or this cluster never admitted it.
     #[error("the key or token was revoked, or this cluster never admitted it")]
     NotAdmitted,
-    /// Another key has already used the client's ticket.
+    /// The client's one-time ticket has already been redeemed with a different public key.
     #[error("the ticket of client '{name}' was already used by another key")]
     TicketUsed {
         /// The client.
@@ -102,7 +102,7 @@ pub enum AuthError {
     /// The key already belongs to another client. One key cannot have two sets of permissions.
     #[error("the key already belongs to client '{name}'")]
     KeyTaken {
-        /// The client that has it.
+        /// The client that the key already belongs to.
         name: String,
     },
     /// The cluster has reached its limit of clients.

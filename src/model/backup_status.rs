@@ -8,10 +8,11 @@ use serde::{Deserialize, Serialize};
 pub struct BackupStatus {
     /// The time of the reply.
     pub now_ms: u64,
-    /// When a backup was last stored, or 0 if none is recorded. Absent until the node has caught up after its start.
+    /// When a backup was last stored, or 0 if none is recorded. Absent until the answering node has caught up with the cluster
+    /// after its start.
     pub last_backup_ms: Option<u64>,
-    /// The latest time to which a backup chain (a backup and the changes since) can be restored. Absent if no running member has
-    /// a report from a process that writes a chain.
+    /// The latest time to which the data can be restored from a backup chain (a backup plus the changes since). Absent if no
+    /// process that writes such a chain has reported to a running member.
     pub chain_restorable_ms: Option<u64>,
 }
 
@@ -22,11 +23,11 @@ impl BackupStatus {
     }
 }
 
-/// A reply with the status of the backups among its fields.
+/// An API reply of type `T`, extended with a field `backups` that holds the cluster's backup status.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct WithBackups<T> {
-    /// The other fields.
+    /// The reply itself. In JSON, its fields appear at the top level, beside `backups`.
     #[serde(flatten)]
     pub reply: T,
     /// The status of the backups. It is absent if the node runs an older version, belongs to no cluster, or

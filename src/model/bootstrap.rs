@@ -1,4 +1,4 @@
-//! The bootstrap of a cluster by several nodes together, whose configurations name each other.
+//! Types for bootstrapping a cluster from several initial members, each of which is configured with the others as its peers.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -48,7 +48,7 @@ impl fmt::Display for Founders {
 /// added at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Founding {
-    /// The cluster.
+    /// The ID of the cluster that is being bootstrapped.
     pub cluster_id: ClusterId,
     /// The initial members.
     pub founders: Founders,

@@ -7,11 +7,12 @@ use super::messages::authpb::{Permission, Role, User};
 use super::{AuthNoun, BackupCatalog, BackupLease, Client, limits};
 use crate::auth::{self, SECRET_MAX_BYTES};
 
-/// The size at which one part of a split catalog is full, and the next part begins. It is about the size of a backup's chunk of keys.
+/// A large backup catalog is split into parts, and a new part begins once the current one has reached this size. That is about
+/// the size of one chunk of keys in a backup.
 const PART_MAX_BYTES: usize = 256 * 1024;
 
 impl BackupCatalog {
-    /// Whether it has a user, a role or a client, or enables authentication.
+    /// Whether the catalog holds any user, role or client, or enables authentication.
     pub fn has_auth(&self) -> bool {
         self.auth_enabled || !(self.users.is_empty() && self.roles.is_empty() && self.clients.is_empty())
     }
@@ -44,7 +45,7 @@ impl BackupCatalog {
     }
 }
 
-/// The parts of a catalog so far, and the length of the last one.
+/// The state of splitting a catalog: the parts built so far, and the encoded size in bytes of the last one.
 struct Parts {
     all: Vec<BackupCatalog>,
     bytes: usize,
@@ -93,8 +94,8 @@ fn check_role(role: &Role) -> Result<(), String> {
 }
 
 fn check_client(client: &Client) -> Result<(), String> {
-    // A client that has used its ticket has both the ticket and a key. `validate` refuses that combination,
-    // because it checks new clients, so check a copy without the ticket.
+    // A client that has redeemed its ticket has both the ticket's hash and a key. `validate` is meant for new clients, and
+    // refuses that combination. So a copy without the ticket is validated.
     let is_redeemed = client.ticket_hash.len() == 32 && !client.public_key.is_empty();
     let ticket_hash = if is_redeemed { Default::default() } else { client.ticket_hash.clone() };
     let checked = Client { ticket_hash, ..client.clone() }.validate();

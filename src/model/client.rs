@@ -5,19 +5,20 @@ use crate::error::bad;
 
 const NAME_MAX_BYTES: usize = 64;
 
-/// Maximum number of roles and key ranges of one client, together. Further ranges can be grouped in a role.
+/// The limit on one client's roles and key ranges, counted together. A client that needs more ranges can get them through a role.
 const GRANTS_MAX_COUNT: usize = 16;
 
 impl Client {
-    /// Whether it may administer the cluster.
+    /// Whether this client may administer the cluster: it has the role `root`, and is not read-only.
     pub fn is_administrator(&self) -> bool {
         !self.read_only && self.roles.iter().any(|role| role == ROOT)
     }
 
-    /// Checks that its ticket can still be used.
+    /// Checks that this client's ticket can still be redeemed at the time `now_ms`.
     ///
     /// # Errors
-    /// [`AuthError::TicketUsed`] and [`AuthError::TicketExpired`].
+    ///
+    /// [`AuthError::TicketUsed`] if the client already has a key, and [`AuthError::TicketExpired`] if the ticket has expired.
     pub fn ensure_open_ticket(&self, now_ms: u64) -> Result<(), AuthError> {
         if !self.public_key.is_empty() {
             return Err(AuthError::TicketUsed { name: self.name.clone() });
@@ -28,9 +29,11 @@ impl Client {
         Ok(())
     }
 
-    /// Checks a new client.
+    /// Checks that a new client is valid: its name, its roles and key ranges, and that it has exactly one of a key, a token and
+    /// a ticket.
     ///
     /// # Errors
+    ///
     /// [`KvError::BadRequest`], or the error of an invalid key range.
     pub fn validate(&self) -> Result<(), KvError> {
         let is_name = self.name.len() <= NAME_MAX_BYTES

@@ -47,21 +47,21 @@ impl fmt::Display for Role {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeState {
-    /// It belongs to no cluster yet and waits for `init`, or for a leader that adds it.
+    /// The node belongs to no cluster yet. It waits for `init`, or for a leader to add it.
     WaitingForInit,
-    /// It replays its log after a start.
+    /// The node has just started, and is replaying its log.
     Recovering,
-    /// It knows no leader that a quorum follows: reads and writes must wait.
+    /// The node knows no leader that a quorum follows, so reads and writes must wait.
     NoLeader,
-    /// It serves reads and writes.
+    /// The node serves reads and writes.
     Serving,
-    /// It is shutting down.
+    /// The node is shutting down.
     Stopping,
-    /// A write to its disk does not finish, so the node can store nothing, and lags behind the others.
+    /// A write to the node's disk hangs, so the node can store nothing, and falls behind the others.
     DiskStalled,
-    /// It is a follower whose disk has no space for the leader's entries, so it falls behind.
+    /// The node is a follower whose disk has no space for the leader's entries, so it falls behind.
     DiskExhausted,
-    /// It was removed from the cluster, and the members no longer admit it.
+    /// The node was removed from the cluster, and the members no longer accept its connections.
     Removed,
 }
 
@@ -110,7 +110,8 @@ impl DiskState {
         }
     }
 
-    /// Whether a disk in this state is healthy enough for its node to lead, even if another voter could lead instead.
+    /// Whether a disk in this state is healthy enough for its node to lead. If false, the node should leave the leadership to
+    /// another voter if one can take it.
     pub fn may_lead(self) -> bool {
         matches!(self, Self::Well | Self::Slow)
     }
@@ -123,9 +124,10 @@ pub struct DiskStatus {
     pub state: DiskState,
     /// Bytes that are free on the data directory's file system; absent if the data is in memory.
     pub free_bytes: Option<u64>,
-    /// Bytes of free space that are reserved, and not filled with data; absent if the data is in memory.
+    /// Bytes of disk space that the node keeps free as a reserve. Writes that add data are refused below this amount. Absent if
+    /// the data is in memory.
     pub reserve_bytes: Option<u64>,
-    /// Time that the sync in progress has taken so far, in milliseconds; 0 if there is none.
+    /// How long the current disk sync has been running, in milliseconds; 0 if no sync is in progress.
     pub sync_ms: u64,
 }
 
@@ -148,26 +150,25 @@ pub struct Member {
     /// The key with which it authenticates its connections; absent on a backend whose nodes use shared
     /// secrets.
     pub public_key: Option<PublicKey>,
-    /// The addresses at which it was last reachable.
+    /// The addresses at which the member was last reachable.
     pub addresses: Vec<SocketAddr>,
-    /// The relay that it can be reached through.
+    /// The URL of the relay through which the member can be reached.
     pub relay_url: Option<String>,
-    /// Where its HTTP API listens, as a hint for clients.
+    /// The address of the member's HTTP API, as a hint for clients.
     pub http_addr: Option<SocketAddr>,
-    /// Where the backend `hiqlite` reaches it.
+    /// The addresses at which the member listens, if the cluster uses the backend `hiqlite`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backend: Option<BackendAddresses>,
-    /// The last log index that the leader knows to be on its disk; absent if the answering node hears from no
-    /// leader.
+    /// The last log index that the leader knows to be on this member's disk; absent if the answering node hears from no leader.
     pub matched_index: Option<u64>,
-    /// Time since the leader last heard from it, in milliseconds; absent for the leader itself, and if the
-    /// answering node hears from no leader.
+    /// Time since the leader last heard from this member, in milliseconds. Absent for the leader itself, and if the answering
+    /// node hears from no leader.
     pub last_heard_ms: Option<u64>,
-    /// The newest cluster version that its build supports, as it reports itself; absent until the leader has
+    /// The newest cluster version that this member's build supports, as the member reports it. Absent until the leader has
     /// received that report.
     #[serde(default)]
     pub supports_version: Option<ClusterVersion>,
-    /// The name of its machine, if that is known. The name stays if the machine rejoins with a new ID.
+    /// The name of the member's machine, if known. The name stays the same if the machine rejoins with a new node ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
 }
@@ -177,21 +178,20 @@ pub struct Member {
 pub struct MemberProgress {
     /// The member.
     pub node_id: NodeId,
-    /// The last log index known to be on its disk.
+    /// The last log index that the leader knows to be on this member's disk.
     pub matched_index: Option<u64>,
-    /// Time since the leader last heard from it, in milliseconds; absent for the leader itself.
+    /// Time since the leader last heard from this member, in milliseconds; absent for the leader itself.
     pub last_heard_ms: Option<u64>,
 }
 
 /// The facts about the cluster that only its leader knows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaderView {
-    /// A log index that covers every write acknowledged before a majority last confirmed the leader. A node that has applied it
-    /// holds all these writes.
+    /// A node that has applied this log index holds every write that was acknowledged before a majority last confirmed the leader.
     pub applied_index: u64,
     /// Time since a majority of the voters last confirmed the leader.
     pub confirmed_ago: Duration,
-    /// All members.
+    /// The replication progress of each member.
     pub members: Vec<MemberProgress>,
 }
 
@@ -200,7 +200,7 @@ pub struct LeaderView {
 pub struct ClusterStatus {
     /// The answering node.
     pub node_id: NodeId,
-    /// Its cluster, once it belongs to one.
+    /// The ID of the answering node's cluster, once it belongs to one.
     pub cluster_id: Option<ClusterId>,
     /// The cluster version, which determines the requests that the cluster accepts. Absent on a backend that
     /// has none.
@@ -217,26 +217,26 @@ pub struct ClusterStatus {
     pub role: Role,
     /// The current term.
     pub term: u64,
-    /// The leader that it follows, or itself.
+    /// The leader that the answering node knows, if any. This is the node's own ID if it leads.
     pub leader: Option<NodeId>,
     /// The store's revision on this node.
     pub revision: Revision,
     /// The oldest revision that can still be read on this node.
     pub compacted_revision: Revision,
-    /// Last index of its log.
+    /// The index of the last entry in the node's Raft log.
     pub last_log_index: Option<u64>,
-    /// Last index that it knows to be committed.
+    /// The index of the last log entry that the node knows to be committed.
     pub committed_index: Option<u64>,
-    /// Last index that it has applied.
+    /// The index of the last log entry that the node has applied.
     pub applied_index: Option<u64>,
-    /// Last index in its newest snapshot.
+    /// The index of the last log entry that the node's newest snapshot covers.
     pub snapshot_index: Option<u64>,
-    /// Last index purged from its log.
+    /// The index of the last entry that was purged from the node's Raft log.
     pub purged_index: Option<u64>,
     /// The status of its disk. Absent if the node does not monitor its disk.
     #[serde(default)]
     pub disk: Option<DiskStatus>,
-    /// All members, by id.
+    /// All members, ordered by node ID.
     pub members: Vec<Member>,
 }
 
@@ -246,7 +246,7 @@ pub struct MembershipChange {
     /// The voters after the change. Each must be a member already, and a voter that is not listed becomes a
     /// learner. If it is absent, the current voters stay, except those in `remove`.
     pub voters: Option<BTreeSet<NodeId>>,
-    /// Members that become voters, in addition to the voters that the field `voters` selects.
+    /// Members to promote to voters. They are added to the set in `voters`, or to the current voters if `voters` is absent.
     pub promote: BTreeSet<NodeId>,
     /// Members that leave the cluster altogether.
     pub remove: BTreeSet<NodeId>,

@@ -16,13 +16,13 @@ pub enum ClusterError {
     /// `init` was sent to a node that already belongs to a cluster.
     #[error("node {node_id} already belongs to a cluster")]
     AlreadyInitialized {
-        /// The node.
+        /// The node that received `init`.
         node_id: NodeId,
     },
     /// The node is not a member of the cluster.
     #[error("node {node_id} is not a member of the cluster")]
     UnknownNode {
-        /// The node.
+        /// The node ID that belongs to no member.
         node_id: NodeId,
     },
     /// The change would leave the cluster without a voter.
@@ -31,7 +31,7 @@ pub enum ClusterError {
     /// A member with a different key already has this node ID.
     #[error("node {node_id} is already a member, with a different key")]
     NodeIdTaken {
-        /// The node.
+        /// The node ID that is already in use.
         node_id: NodeId,
     },
     /// Another membership change is in progress.
@@ -40,7 +40,7 @@ pub enum ClusterError {
     /// A new learner could not be reached.
     #[error("node {node_id} could not be reached: {reason}")]
     Unreachable {
-        /// The node.
+        /// The learner that could not be reached.
         node_id: NodeId,
         /// Why it could not be reached.
         reason: String,
@@ -66,9 +66,9 @@ pub enum ClusterError {
     QuorumAtStake {
         /// The voters after the change.
         voters: BTreeSet<NodeId>,
-        /// Those of them that have not answered lately.
+        /// The voters after the change that have not answered recently.
         silent: BTreeSet<NodeId>,
-        /// How many must answer.
+        /// The number of voters that a quorum would need after the change.
         needed: usize,
     },
     /// The leadership stayed where it was, or went to another node than the requested one.
@@ -79,16 +79,16 @@ pub enum ClusterError {
         /// Why the transfer failed.
         reason: String,
     },
-    /// The node responds, but has not caught up yet. It continues to catch up by itself.
+    /// A node responds, but did not catch up with the leader's log while the request waited. It continues to catch up by itself.
     #[error(
         "node {node_id} is still catching up: after {waited_ms} ms its log is at index {matched}, and must reach {needed}"
     )]
     CatchingUp {
-        /// The node.
+        /// The node that is still catching up.
         node_id: NodeId,
-        /// The last index that is replicated to it.
+        /// The last log index that has been replicated to the node.
         matched: u64,
-        /// The index that it must reach.
+        /// The log index that the node must reach.
         needed: u64,
         /// How long the request waited.
         waited_ms: u64,
@@ -132,7 +132,7 @@ impl ClusterError {
         }
     }
 
-    /// What the caller can do.
+    /// Returns advice for the caller on how to resolve this error.
     pub fn action(&self) -> &'static str {
         match self {
             Self::AlreadyInitialized { .. } => {

@@ -12,27 +12,28 @@ use super::{NodeId, PublicKey, RollbackTerms};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Declaration {
-    /// The name of its machine.
+    /// The name of the node's machine.
     pub name: String,
     /// The machines that should be members, from `initial_cluster`, or from `peers` with a static bootstrap. A list from `peers`
     /// may leave out the node itself.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub list: Option<Vec<Listed>>,
-    /// Sixteen bits of a hash of its cluster secret, which show whether two secrets differ.
+    /// Sixteen bits of a hash of the node's cluster secret. Two nodes with different values here have different secrets.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub secret_check: Option<u16>,
     /// Whether the node's setting `healing` is off, which forbids replacing a node ID without an operator.
     pub forbids_healing: bool,
-    /// Its setting `healing_backoff_s`.
+    /// The node's setting `healing_backoff_s`: the initial pause before a machine that has repeatedly replaced its node ID may
+    /// do so again.
     pub healing_backoff_s: u64,
-    /// The members that `aspen-node recover` on this node has removed.
+    /// The IDs of the members that were removed when `aspen-node recover` ran on this node.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub lost: Vec<NodeId>,
-    /// Its declared users and roles, if it has any.
+    /// How the users and roles in the node's settings compare with those in the cluster. Absent if the settings declare none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub users: Option<UsersReport>,
-    /// The node's settings and timer that determine when the cluster version may be raised, after which the upgrade cannot be
-    /// rolled back.
+    /// The node's settings and timer that determine when the cluster version may be raised. Once it is raised, the upgrade
+    /// cannot be rolled back.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rollback: Option<RollbackTerms>,
 }
@@ -42,11 +43,11 @@ pub struct Declaration {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct UsersReport {
-    /// The revision of the cluster's users and roles with which the node has compared its settings. It is absent until the first
-    /// comparison.
+    /// The revision of the cluster's users and roles at the time when the node compared them with its settings. Absent until the
+    /// first comparison.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub auth_revision: Option<u64>,
-    /// A digest of each declared user and role, and of `auth_enabled`.
+    /// One digest for each user and each role in the node's settings, and one for the setting `auth_enabled`.
     pub entries: BTreeSet<u32>,
     /// The cluster's password hashes that match the passwords in this node's settings. Each is identified by a digest of its salt.
     pub held: BTreeSet<u32>,
@@ -59,16 +60,16 @@ pub struct UsersReport {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Listed {
-    /// Its host and port, if the list is `initial_cluster`.
+    /// The machine's host and port, if the list comes from `initial_cluster`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub host: Option<String>,
-    /// Its declared key, or the key of the member that was last found at its host.
+    /// The machine's public key: the one in the list, or else that of the member that was last found at the listed host.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub public_key: Option<PublicKey>,
     /// The node ID that the machine should get when it first joins.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node_id: Option<NodeId>,
-    /// Its declared name.
+    /// The name that the list gives the machine, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
 }
@@ -87,12 +88,13 @@ impl Listed {
 }
 
 impl Declaration {
-    /// Returns the entry of the list that has this key.
+    /// Returns the entry with this key in the node's list of intended members.
     pub fn listing(&self, key: PublicKey) -> Option<&Listed> {
         self.list.iter().flatten().find(|listed| listed.public_key == Some(key))
     }
 
-    /// The name of the setting from which the list comes, if there is a list.
+    /// Returns the name of the setting that the member list comes from: `initial_cluster` or `peers`. Returns `None` if there is
+    /// no list.
     pub fn setting(&self) -> Option<&'static str> {
         let has_hosts = self.list.as_ref()?.iter().any(|listed| listed.host.is_some());
         Some(if has_hosts { "initial_cluster" } else { "peers" })

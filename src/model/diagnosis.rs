@@ -1,4 +1,4 @@
-//! Which failures a cluster survives, as `GET /doctor` answers it.
+//! The reply to `GET /doctor`: which failures a cluster survives, and what problems it has.
 //!
 //! These types may get more fields, each with a default.
 
@@ -9,7 +9,7 @@ use super::{Finding, NodeId, PeerPath, Role};
 /// The result of checking a cluster from one of its nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Diagnosis {
-    /// The node that asked the members.
+    /// The node that ran the check by querying the members.
     pub node_id: NodeId,
     /// Whether the cluster has a leader that a majority of healthy voters can reach.
     pub is_available: bool,
@@ -19,9 +19,9 @@ pub struct Diagnosis {
     pub summary: String,
     /// The effect of each single failure: first one entry for each member, and then one for each relay.
     pub losses: Vec<Loss>,
-    /// What to change, the most severe first.
+    /// The problems found, each with its remedy, the most severe first.
     pub findings: Vec<Finding>,
-    /// All members, by ID.
+    /// The measurements of each member, ordered by node ID.
     pub members: Vec<MemberCheck>,
 }
 
@@ -36,28 +36,30 @@ pub struct Loss {
     pub is_survived: bool,
 }
 
-/// The measurements of one member. They are absent if it did not answer, or if its version does not report them.
+/// What `aspen doctor` has measured of one member. The optional measurements are absent if the member did not answer, or if its
+/// version does not report them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberCheck {
     /// The member.
     pub node_id: NodeId,
-    /// Its role, as far as the asking node knows.
+    /// The member's role in Raft, as far as the node that ran the check knows.
     pub role: Role,
-    /// Whether it answered, has caught up, and has a disk that takes writes.
+    /// Whether the member has answered, has caught up, and has a disk that accepts writes.
     pub is_healthy: bool,
-    /// The version of Aspen that it runs.
+    /// The version of Aspen that the member runs.
     pub version: Option<String>,
-    /// Its setting `leader_priority`.
+    /// The member's setting `leader_priority`, which ranks it in the choice of a leader.
     pub leader_priority: Option<u32>,
-    /// Its setting `serve_relay`.
+    /// The member's setting `serve_relay`. Present if the member runs a relay server.
     pub serve_relay: Option<String>,
-    /// How far its clock is ahead of the asking node's, in milliseconds. The error is up to half a round trip.
+    /// How far the member's clock is ahead of the clock of the node that ran the check, in milliseconds. The value may be off by
+    /// up to half a round trip.
     pub clock_offset_ms: Option<i64>,
     /// The moving average of its log's fsync time, in microseconds.
     pub fsync_us: Option<u64>,
-    /// Its paths to the other members.
+    /// The member's network paths to the other members.
     pub paths: Vec<PeerPath>,
-    /// The name of its machine, if that is known. The name stays if the machine rejoins with a new ID.
+    /// The name of the member's machine, if known. The name stays the same if the machine rejoins with a new node ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
 }

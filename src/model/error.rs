@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{AuthError, ClusterVersion, JoinRefusal, NodeId, RestoreId, Revision};
 
-/// The prefix of the reason in a [`KvError::NoQuorum`] of the Hiqlite backend. `action` recognizes it,
-/// because a Hiqlite cluster needs different advice.
+/// The Hiqlite backend starts the `reason` of its [`KvError::NoQuorum`] errors with this prefix. `KvError::action` checks for
+/// the prefix, because a Hiqlite cluster needs different advice.
 const HIQLITE_UNAVAILABLE: &str = "Hiqlite is unavailable: ";
 
 /// Where the leader is, as far as the answering node knows.
@@ -20,7 +20,7 @@ const HIQLITE_UNAVAILABLE: &str = "Hiqlite is unavailable: ";
 pub struct LeaderHint {
     /// The leader's id.
     pub node_id: NodeId,
-    /// Where its HTTP API listens.
+    /// The address of the leader's HTTP API, if known.
     pub http_addr: Option<SocketAddr>,
 }
 
@@ -33,7 +33,7 @@ pub enum KvError {
     /// A key, a prefix or the end of a range is longer than the limit.
     #[error("the key is too large: {bytes} bytes, and the limit is {max_bytes}")]
     KeyTooLarge {
-        /// Its length.
+        /// The length of the key, prefix or range end.
         bytes: usize,
         /// The limit.
         max_bytes: usize,
@@ -41,7 +41,7 @@ pub enum KvError {
     /// A value over the limit.
     #[error("the value is too large: {bytes} bytes, and the limit is {max_bytes}")]
     ValueTooLarge {
-        /// Its length.
+        /// The length of the value.
         bytes: usize,
         /// The limit.
         max_bytes: usize,
@@ -56,10 +56,10 @@ pub enum KvError {
         /// The limit.
         max_ops: usize,
     },
-    /// The request as a whole is over the limit.
+    /// The total size of the write request exceeds the limit.
     #[error("the write is too large: {bytes} bytes in total, and the limit is {max_bytes}")]
     RequestTooLarge {
-        /// Its encoded length.
+        /// The encoded size of the request.
         bytes: usize,
         /// The limit.
         max_bytes: usize,
@@ -70,13 +70,13 @@ pub enum KvError {
     /// The write's sequence number is below the last one that its session has applied.
     #[error("sequence {sequence} was not applied again: the session has already applied sequence {last}")]
     SequenceTooOld {
-        /// The sequence sent.
+        /// The sequence number of the refused write.
         sequence: u64,
-        /// The last one applied.
+        /// The last sequence number that the session has applied.
         last: u64,
     },
-    /// The session is unknown and may have expired, so the write may be a retry of one that was already
-    /// applied.
+    /// The write's session is unknown, and may have expired. The write is refused, because it may be a retry of one that was
+    /// already applied.
     #[error(
         "the session is unknown, and sessions up to revision {forgotten} have expired: this write may already have been applied"
     )]
@@ -90,7 +90,7 @@ pub enum KvError {
     Compacted {
         /// The revision asked for.
         requested: Revision,
-        /// The oldest readable one.
+        /// The oldest revision that can still be read.
         compacted: Revision,
     },
     /// A read or a compaction names a revision that does not exist yet.
@@ -98,10 +98,10 @@ pub enum KvError {
     FutureRevision {
         /// The revision asked for.
         requested: Revision,
-        /// The newest one.
+        /// The store's current revision.
         current: Revision,
     },
-    /// This node could not reach the leader, but the caller may.
+    /// This node is not the leader, and could not forward the request. The caller may be able to reach the leader directly.
     #[error("this node is not the leader and could not forward the request to it: {reason}")]
     NotLeader {
         /// The leader.
@@ -131,7 +131,7 @@ pub enum KvError {
     /// The node replays its log, or installs its first snapshot.
     #[error("the node is still replaying its log or installing its first snapshot")]
     Recovering,
-    /// Too many requests at once.
+    /// The node is at its limit of requests in flight.
     #[error("the node is overloaded: it is at its limit of {in_work} requests in flight")]
     Overloaded {
         /// The number of requests in flight, which is the limit.
@@ -165,7 +165,7 @@ pub enum KvError {
         ByteSize(*needed_bytes)
     )]
     DiskFull {
-        /// The node.
+        /// The node that lacks disk space.
         node_id: NodeId,
         /// The free space on its disk.
         free_bytes: u64,
@@ -182,13 +182,13 @@ pub enum KvError {
         /// The store's revision.
         revision: Revision,
     },
-    /// The request is a step of a restore that is no longer in progress. The data that the restore had uploaded is gone, and the
-    /// keys are unchanged.
+    /// The request belongs to a restore that is no longer in progress: it was aborted, or another restore has started. The data
+    /// that it had uploaded is discarded, and the store's keys are unchanged.
     #[error(
         "restore {id} is not in progress: it was aborted, or another restore has started; no keys were changed"
     )]
     NoSuchRestore {
-        /// The restore.
+        /// The ID of the restore that the request belongs to.
         id: RestoreId,
     },
     /// A chunk of a restore arrived out of order.
@@ -205,7 +205,7 @@ pub enum KvError {
         /// The number of backups in progress.
         in_work: usize,
     },
-    /// A step of a restore holds data that no valid backup contains.
+    /// A restore request holds data that cannot come from a valid backup.
     #[error("the restore was refused: {reason}; no keys were changed")]
     BadRestore {
         /// What is wrong.
@@ -225,7 +225,7 @@ pub enum KvError {
         "the disk of node {node_id} is stalled: the I/O for this request did not finish within {waited_ms} ms"
     )]
     DiskStalled {
-        /// The node.
+        /// The node whose disk hangs.
         node_id: NodeId,
         /// How long the request waited for the disk.
         waited_ms: u64,
@@ -233,7 +233,7 @@ pub enum KvError {
     /// The node is no longer a member. Nothing was changed.
     #[error("node {node_id} was removed from the cluster and no longer serves requests")]
     Removed {
-        /// The node.
+        /// The node that was removed from the cluster.
         node_id: NodeId,
     },
     /// A member forwarded the write to a leader that cannot decode it, or does not allow it. Nothing was
@@ -245,13 +245,13 @@ pub enum KvError {
         /// What is wrong with the write.
         reason: String,
     },
-    /// The replies of other reads have used up the node's memory for replies.
+    /// The node is overloaded: other reads and their unsent replies have used up the memory that it allows for replies.
     #[error("the node is overloaded: reads in progress and unsent replies have used up its {} of reply memory", ByteSize(*max_bytes as u64))]
     RepliesFull {
-        /// The size of that memory.
+        /// The node's memory limit for replies.
         max_bytes: usize,
     },
-    /// The keys and values of a range are too many for one reply.
+    /// The keys and values in the requested range exceed the size limit for one reply.
     #[error("the range is larger than the limit of {} for one reply", ByteSize(*max_bytes as u64))]
     RangeTooLarge {
         /// The limit for one reply.
@@ -271,7 +271,7 @@ pub enum KvError {
         /// What is wrong with it.
         reason: String,
     },
-    /// A key that a transaction writes more than once.
+    /// A transaction puts the same key twice, or both puts and deletes it.
     #[error("the transaction puts key '{key}' twice, or both puts and deletes it")]
     DuplicateKey {
         /// The key, with any bytes that are not UTF-8 replaced.
@@ -289,7 +289,7 @@ pub enum KvError {
     /// A put sets `ignore_lease`, but also provides a lease.
     #[error("the put sets ignore_lease but also provides a lease")]
     LeaseProvided,
-    /// A lease that was never granted, or has ended.
+    /// The lease does not exist: it has expired, was revoked, or was never granted.
     #[error("the lease does not exist: it has expired, was revoked, or was never granted")]
     LeaseNotFound,
     /// The write would delete more than the limit for one write. Nothing was changed.
@@ -303,7 +303,7 @@ pub enum KvError {
         /// The most bytes of keys and values that one write may delete.
         max_bytes: usize,
     },
-    /// A transaction whose reply would be too long. Nothing was changed.
+    /// The transaction's reply would exceed the size limit. Nothing was changed.
     #[error("the transaction's reply would exceed the limit of {}", ByteSize(*max_bytes as u64))]
     ReturnsTooMuch {
         /// The most bytes of keys and values that a transaction may return.
@@ -338,7 +338,7 @@ pub enum KvError {
     /// A lease with the requested ID already exists.
     #[error("lease {id:x} already exists")]
     LeaseExists {
-        /// The id.
+        /// The requested lease ID.
         id: i64,
     },
     /// The lease's TTL exceeds the limit.
@@ -363,7 +363,7 @@ pub enum KvError {
         "node {node_id} did not finish the read within {waited_ms} ms: the node is too busy, lags behind the leader, or has slow storage"
     )]
     ReadTimedOut {
-        /// The node.
+        /// The node on which the read timed out.
         node_id: NodeId,
         /// How long the request waited.
         waited_ms: u64,
@@ -372,7 +372,7 @@ pub enum KvError {
     /// changed.
     #[error("other members refuse node {node_id}: {reason}")]
     MemberRefused {
-        /// The node.
+        /// The answering node, which the other members refuse.
         node_id: NodeId,
         /// Why the members refuse the node, and how it gets back into the cluster.
         reason: String,
@@ -380,7 +380,7 @@ pub enum KvError {
 }
 
 impl KvError {
-    /// The [`Self::NoQuorum`] of a node that cannot reach its Hiqlite cluster, or finds no leader there.
+    /// Builds the [`Self::NoQuorum`] error for a node that cannot reach its Hiqlite cluster, or finds no leader there.
     pub fn hiqlite_unavailable(waited_ms: u64, reason: &str) -> Self {
         Self::NoQuorum { waited_ms, reason: format!("{HIQLITE_UNAVAILABLE}{reason}") }
     }
@@ -441,7 +441,7 @@ impl KvError {
         }
     }
 
-    /// What the caller can do.
+    /// Returns advice for the caller on how to resolve this error.
     pub fn action(&self) -> &'static str {
         match self {
             Self::EmptyKey => "send a key of at least one byte",
@@ -524,7 +524,8 @@ impl KvError {
         }
     }
 
-    /// The codes of errors whose cause lies in the cluster and not in the request.
+    /// The codes of the errors after which a retry, or another member, may succeed. Their cause lies in the cluster and not in
+    /// the request.
     pub const TRANSIENT_CODES: [&str; 12] = [
         "not_leader",
         "no_quorum",

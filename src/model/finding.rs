@@ -19,7 +19,7 @@ pub enum Severity {
 pub struct Finding {
     /// How urgent it is.
     pub severity: Severity,
-    /// The stable name of its kind.
+    /// A stable identifier for this kind of problem, such as `node_diverged`.
     pub code: String,
     /// What is wrong.
     pub message: String,

@@ -1,5 +1,5 @@
-//! How nodes join the cluster: join tickets, their redemption, and incarnations, which are the random numbers that identify data
-//! directories.
+//! Types for admitting nodes to the cluster: join tickets, the requests that issue and redeem them, and the records of admitted
+//! nodes. An incarnation, in these types, is the random number that identifies a node's data directory.
 
 use std::fmt;
 use std::str::FromStr;
@@ -18,9 +18,11 @@ use super::{
 pub struct SecretHash(pub [u8; 32]);
 
 impl SecretHash {
-    /// Reads the hash from a field of a request that the leader made.
+    /// Converts a bytes field of a request into a hash. The request must have been built by the leader, which always writes the
+    /// full hash.
     ///
     /// # Panics
+    ///
     /// If the field does not have 32 bytes.
     pub fn of_message(bytes: &[u8]) -> Self {
         Self(bytes.try_into().expect("a leader writes the whole hash"))
@@ -44,9 +46,11 @@ impl TicketId {
         Self(*hash.0.first_chunk().expect("a hash has 32 bytes"))
     }
 
-    /// Reads the ID from a field of a request that the leader made.
+    /// Converts a bytes field of a request into a ticket ID. The request must have been built by the leader, which always writes
+    /// the full ID.
     ///
     /// # Panics
+    ///
     /// If the field does not have 8 bytes.
     pub fn of_message(bytes: &[u8]) -> Self {
         Self(bytes.try_into().expect("a leader writes the whole id"))
@@ -114,31 +118,31 @@ pub struct OutstandingTicket {
 /// A node that joins with a ticket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Joiner {
-    /// Its public key, with which its connection was authenticated.
+    /// The joining node's public key, with which its connection was authenticated.
     pub public_key: PublicKey,
-    /// The random number that was generated when its data directory was created.
+    /// The random number that identifies the joining node's data directory. It is generated when the directory is created.
     pub incarnation: u64,
-    /// Whether it is to get a vote once it has caught up.
+    /// Whether the joining node should be promoted to a voter once it has caught up.
     pub wants_vote: bool,
-    /// The newest cluster version that its build supports.
+    /// The newest cluster version that the joining node's build supports.
     pub supports: ClusterVersion,
 }
 
 impl Admission {
-    /// Issues a ticket with this secret. It admits `uses` nodes until `expires_at_ms`, in milliseconds of the
-    /// Unix epoch.
+    /// Builds the request that issues a join ticket, whose secret has the hash `hash`. The ticket admits `uses` nodes until
+    /// `expires_at_ms`, in milliseconds of the Unix epoch.
     pub fn issue(hash: &SecretHash, expires_at_ms: u64, uses: u32) -> Self {
         let secret_hash = Bytes::copy_from_slice(&hash.0);
         Self { op: Some(admission::Op::IssueTicket(TicketIssue { secret_hash, expires_at_ms, uses })) }
     }
 
-    /// Consumes one use of a ticket, and assigns the joiner a node ID.
+    /// Builds the request that consumes one use of a join ticket, and assigns `joiner` a node ID.
     pub fn redeem(hash: &SecretHash, joiner: &Joiner) -> Self {
         Self { op: Some(admission::Op::RedeemTicket(Self::redemption(hash, joiner))) }
     }
 
-    /// Consumes one use of a ticket, and assigns the joiner the given node ID, which must never have been used. If another node
-    /// has got that ID meanwhile, the joiner gets the next ID instead.
+    /// Builds the request that consumes one use of a join ticket, and assigns `joiner` the given node ID. That ID must never
+    /// have been used. If another node has got it meanwhile, the joiner gets the next ID instead.
     pub fn redeem_listed(hash: &SecretHash, joiner: &Joiner, NodeId(node_id): NodeId) -> Self {
         let redemption = Some(Self::redemption(hash, joiner));
         Self { op: Some(admission::Op::RedeemListed(ListedRedemption { redemption, node_id })) }
@@ -151,30 +155,32 @@ impl Admission {
         TicketRedemption { secret_hash, public_key, incarnation, wants_vote, supports }
     }
 
-    /// Revokes a ticket.
+    /// Builds the request that revokes the join ticket with this ID.
     pub fn revoke(id: TicketId) -> Self {
         Self { op: Some(admission::Op::RevokeTicket(TicketRevocation { id: Bytes::copy_from_slice(&id.0) })) }
     }
 
-    /// Records each member's incarnation (its data directory's random ID), and the cluster version that its build supports.
+    /// Builds the request that records each member's incarnation (its data directory's random ID), and the cluster version that
+    /// its build supports.
     pub fn record(members: Vec<MemberRecord>) -> Self {
         Self { op: Some(admission::Op::RecordMembers(MemberRecords { members })) }
     }
 
-    /// Raises the cluster's version, unless a member does not support it.
+    /// Builds the request that raises the cluster version. The version is not raised if a member does not support the new one.
     pub fn raise_version(ClusterVersion(version): ClusterVersion) -> Self {
         Self { op: Some(admission::Op::RaiseVersion(VersionRaise { version })) }
     }
 
-    /// Records that a member is to be removed, or replaced by a `successor`, which need not be a member yet. This overwrites any
-    /// earlier such record for the member, and has no effect on a node that is not a member.
+    /// Builds the request that marks a member to be removed, or to be replaced by `successor`. The successor need not be a
+    /// member yet. The request overwrites any earlier such record for the member, and has no effect on a node that is not a
+    /// member.
     pub fn depart(node_id: NodeId, successor: Option<NodeId>) -> Self {
         let change =
             DepartureChange { node_id: node_id.0, successor: successor.map(|id| id.0), stays: false };
         Self { op: Some(admission::Op::ChangeDeparture(change)) }
     }
 
-    /// Cancels the recorded removal or replacement of a member, if there is one.
+    /// Builds the request that cancels a member's recorded removal or replacement, if there is one.
     pub fn stay(node_id: NodeId) -> Self {
         let change = DepartureChange { node_id: node_id.0, successor: None, stays: true };
         Self { op: Some(admission::Op::ChangeDeparture(change)) }
@@ -201,7 +207,7 @@ pub enum JoinRefusal {
         "the node's key already belongs to node {node_id}, which has a different data directory or joined in another way"
     )]
     AlreadyMember {
-        /// The member.
+        /// The member that already has the key.
         node_id: NodeId,
     },
     /// The ticket is for another cluster.
@@ -218,7 +224,7 @@ pub enum JoinRefusal {
         /// The limit.
         max: usize,
     },
-    /// No ID can be assigned, because the highest possible ID was given to a node by hand.
+    /// No node ID is left to assign, because an operator has already given a node the highest possible ID.
     #[error("no node ID is left: the highest possible ID has already been used")]
     NoIdLeft,
     /// The cluster has reached its limit of admitted nodes.
@@ -234,7 +240,7 @@ pub enum JoinRefusal {
     TooOld {
         /// The cluster's version.
         version: ClusterVersion,
-        /// The newest that the node supports.
+        /// The newest cluster version that the joining node supports.
         supports: ClusterVersion,
     },
 }
@@ -244,7 +250,7 @@ fn cluster_name(id: Option<ClusterId>) -> String {
 }
 
 impl JoinRefusal {
-    /// What can be done about it.
+    /// Returns advice for the operator on how to resolve this refusal.
     pub fn action(&self) -> &'static str {
         match self {
             Self::UnknownTicket | Self::Expired { .. } | Self::UsedUp => {
@@ -271,28 +277,28 @@ impl JoinRefusal {
 /// The cluster's record of a node that it has admitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Admitted {
-    /// Its key.
+    /// The admitted node's public key.
     pub public_key: PublicKey,
-    /// The random number that identifies the data directory in which its vote is stored.
+    /// The random number that identifies the admitted node's data directory, in which its Raft vote is stored.
     pub incarnation: u64,
-    /// The number of times that the node had started on its data directory when it reported the version in `supports`.
+    /// How many times the node had started on its data directory when it reported the version in `supports`.
     pub starts: u64,
-    /// The newest cluster version that its build supports.
+    /// The newest cluster version that the admitted node's build supports.
     pub supports: ClusterVersion,
-    /// Whether it is to get a vote once it has caught up.
+    /// Whether the admitted node should be promoted to a voter once it has caught up.
     pub wants_vote: bool,
-    /// Whether it has become a member. If it does not become one, its record expires.
+    /// Whether the admitted node has become a member. If it never does, this record expires.
     pub is_member: bool,
-    /// The hash of the ticket with which it joined, if it used one.
+    /// The hash of the secret of the join ticket that the node used, if it used one.
     pub ticket: Option<SecretHash>,
-    /// When it redeemed that ticket, in milliseconds of the Unix epoch.
+    /// When the node redeemed its join ticket, in milliseconds of the Unix epoch.
     pub since_ms: u64,
 }
 
 /// A node's request to the leader to join the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinCall {
-    /// The hash of its ticket's secret.
+    /// The hash of the secret in the node's join ticket.
     pub hash: SecretHash,
     /// The node's identity.
     pub joiner: Joiner,

@@ -1,9 +1,10 @@
 //! The JSON bodies of the HTTP API. The server and the client library both use these types.
 //!
-//! A type whose name ends in `Form` mirrors the JSON, and converts to or from the types of [`crate`]. Keys
-//! and values are JSON strings, in UTF-8 or in base64. The request's `encoding` chooses one for all of them
-//! and for the reply. Requests refuse unknown fields, so that a misspelt option is an error and does not
-//! silently get its default. Replies ignore unknown fields, so that an older client understands a newer node.
+//! A type whose name ends in `Form` mirrors the JSON, and converts to or from the types of [`crate`]. Keys and values are JSON
+//! strings, in UTF-8 or in base64. A request's `encoding` field applies to all keys and values in the request and in its reply.
+//!
+//! Unknown fields in a request are refused, so that a misspelt option is an error and does not silently get its default. Unknown
+//! fields in a reply are ignored, so that an older client understands a newer node.
 
 mod access;
 mod cluster;
@@ -79,14 +80,14 @@ pub enum FormError {
         /// What is wrong, and where.
         reason: String,
     },
-    /// An object must have exactly one of some fields, but has none or several.
+    /// A JSON object must have exactly one field out of a set of alternatives, but has none or several.
     #[error("{form} must have exactly one of {allowed}; it has {given}")]
     NotExactlyOne {
-        /// The object.
+        /// The name of the JSON object, for the error message.
         form: String,
         /// The fields to choose from.
         allowed: &'static str,
-        /// Those that were sent.
+        /// The alternative fields that the object actually has, or the text "none of them".
         given: String,
     },
     /// A field is invalid, missing, or in conflict with another field.
@@ -123,7 +124,7 @@ impl FormError {
         }
     }
 
-    /// What the caller can do.
+    /// Returns advice for the caller on how to resolve this error.
     pub fn action(&self) -> &'static str {
         match self {
             Self::Limit { error, .. } => error.action(),
@@ -137,7 +138,8 @@ impl FormError {
         Self::Field { field: field.to_string(), problem }
     }
 
-    /// Checks that exactly one of `fields` was sent. Each is given as its name and whether it was sent.
+    /// Checks that the JSON object `form` has exactly one of `fields`. Each entry is a field's name and whether it is present.
+    /// `allowed` lists the alternatives for the error message.
     fn exactly_one(
         form: impl Display,
         allowed: &'static str,
@@ -153,7 +155,7 @@ impl FormError {
 }
 
 impl Encoding {
-    /// Whether this is the encoding of a request that names none.
+    /// Whether this is the default encoding, UTF-8, which applies if a request names none.
     pub fn is_default(&self) -> bool {
         *self == Self::default()
     }

@@ -1,8 +1,7 @@
-//! The data model: the types that Aspen stores, sends and returns. It has no logic beyond parsing and
-//! validation.
+//! The data model: the types that Aspen stores, sends and returns. It has no logic beyond parsing and validation.
 //!
-//! A client's request keeps the same message type from the API to the disk, and so does its reply
-//! (`messages.rs`).
+//! Client requests and their replies are not converted between layers: the same protobuf types (`messages.rs`) are used from the
+//! API down to the disk.
 
 mod activity;
 mod agent;

@@ -11,18 +11,19 @@ pub const KEY_MAX_BYTES: usize = 4 * 1024;
 /// clients rely on.
 pub const REQUEST_MAX_BYTES: usize = 1536 * 1024;
 
-/// Highest value of `kv.max_request_bytes`. etcd recommends no more, and a log entry must fit into one message
-/// between nodes.
+/// The highest allowed value of the setting `kv.max_request_bytes`. It is the maximum that etcd recommends. Also, a request
+/// becomes one log entry, which must fit into one message between nodes.
 pub const REQUEST_CEILING_BYTES: usize = 10 * 1024 * 1024;
 
 /// Longest log entry: the longest request, with its session and its audit record.
 pub const ENTRY_MAX_BYTES: usize = REQUEST_CEILING_BYTES + 64 * 1024;
 
-/// Highest value of `kv.max_txn_ops`.
+/// The highest allowed value of the setting `kv.max_txn_ops`, which limits the operations in each branch of a transaction.
 pub const TXN_OPS_CEILING_COUNT: usize = 65_536;
 
-/// The most comparisons and operations in a transaction, including all transactions nested in it. A request within the default
-/// size limit cannot hold this many. The count is limited because the reply must fit into one message between nodes.
+/// The most comparisons and operations in a transaction, including its nested transactions. The limit ensures that the
+/// transaction's reply fits into one message between nodes. A request within the default size limit is too small to reach this
+/// count.
 pub const TXN_NESTED_OPS_CEILING_COUNT: usize = 262_144;
 
 /// The deepest allowed nesting of transactions. The protobuf decoder accepts 100 levels of nested messages, and a log entry or a
@@ -32,9 +33,9 @@ pub const TXN_DEPTH_MAX_COUNT: usize = 49;
 /// The limits of a request that an operator can set. The node that accepts a request enforces them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestLimits {
-    /// Operations in one branch of a transaction, and comparisons of one transaction.
+    /// The most operations in each branch of a transaction. The same limit applies to the transaction's comparisons.
     pub txn_ops_max_count: usize,
-    /// Encoded length of a write, all its operations together.
+    /// The maximum encoded size of a write request, including all its operations.
     pub request_max_bytes: usize,
 }
 
@@ -44,7 +45,7 @@ impl RequestLimits {
     pub const CEILING: Self =
         Self { txn_ops_max_count: TXN_OPS_CEILING_COUNT, request_max_bytes: REQUEST_CEILING_BYTES };
 
-    /// Largest body of a request in JSON.
+    /// Returns the size limit for a JSON request body: four times `request_max_bytes`, but at least `HTTP_BODY_MAX_BYTES`.
     pub const fn json_max_bytes(&self) -> usize {
         let bytes = self.request_max_bytes * 4;
         if bytes > HTTP_BODY_MAX_BYTES { bytes } else { HTTP_BODY_MAX_BYTES }
@@ -58,7 +59,7 @@ impl Default for RequestLimits {
     }
 }
 
-/// The bytes that a request with a single value may need in addition to that value: the key, the framing and the session.
+/// The bytes that a single-value request reserves for everything except the value: the key, the framing and the session.
 const REQUEST_OVERHEAD_MAX_BYTES: usize = 8 * 1024;
 
 /// The longest value in cluster version 1 and on the Hiqlite backend. With the default settings, a put with a value of this
@@ -68,8 +69,8 @@ pub const VALUE_MAX_BYTES: usize = REQUEST_MAX_BYTES - REQUEST_OVERHEAD_MAX_BYTE
 /// The default limit on the operations in each branch of a transaction, and on the transaction's comparisons.
 pub const TXN_OPS_MAX_COUNT: usize = 128;
 
-/// The most comparisons and operations in a transaction and its nested transactions, in cluster version 1 and on the Hiqlite
-/// backend. There it replaces [`TXN_NESTED_OPS_CEILING_COUNT`].
+/// The most comparisons and operations in a transaction, including its nested transactions. This limit applies instead of
+/// [`TXN_NESTED_OPS_CEILING_COUNT`] in cluster version 1 and on the Hiqlite backend.
 pub const TXN_NESTED_OPS_MAX_COUNT: usize = 2_048;
 
 /// The most bytes of keys and values that all operations of one write may return through Aspen's own API. The reply must stay
@@ -80,30 +81,30 @@ pub const TXN_READ_MAX_BYTES: usize = 1792 * 1024;
 /// The most keys that one write may delete in cluster version 1.
 pub const DELETE_MAX_KEYS: usize = 20_000;
 
-/// The most keys that one write may delete. The count is limited because all later writes wait until that write is applied, and
-/// because each member holds all of the write's changes in memory until they are on disk.
+/// The most keys that one write may delete, from cluster version 2 on. A limit is needed because later writes wait until the
+/// delete is applied. Each member also holds all of the delete's changes in memory until they are on disk.
 pub const DELETE_CEILING_KEYS: usize = 1 << 20;
 
-/// The bytes that each key-value pair adds to the counted size of a reply, for its revisions, version, lease and framing. If
-/// only keys and values were counted, many tiny keys could make a reply many times larger than its limit.
+/// The bytes added per key-value pair when a reply's size is checked against its limit. They account for the pair's revisions,
+/// version, lease and framing. Without them, a reply with many tiny keys could be many times larger than its limit.
 pub const KV_OVERHEAD_BYTES: usize = 64;
 
-/// Keys in one page of a range read.
+/// The most keys in one page of a range read.
 pub const RANGE_MAX_KEYS: usize = 10_000;
 
-/// The most bytes of keys and values in one page of a range reply. Each such read must be short, because an open read
-/// transaction keeps the database from reusing old pages of its file.
+/// The most bytes of keys and values in one page of a range reply. The limit keeps each read short, because the database cannot
+/// reuse freed space in its file while a read transaction is open.
 pub const RANGE_MAX_BYTES: usize = 4 * 1024 * 1024;
 
-/// The most rows that a write may scan for its reads at older revisions, if the write's reply holds all the keys that it reads.
-/// Both the keys in the ranges and the changes made after the requested revision count as rows. Scanning this many takes about a
-/// second on one core, and other writes wait meanwhile.
+/// The most rows that a write transaction may scan to read ranges at older revisions. It applies if the keys that are read go
+/// directly into the write's reply. Each key in a range counts as a row, and so does each change made after the requested
+/// revision. Scanning this many rows takes about a second on one core, and other writes wait meanwhile.
 pub const READ_ROWS_MAX_COUNT: usize = 250_000;
 
 /// Revisions of history that are kept by default. Older ones are compacted.
 pub const HISTORY_DEFAULT_REVISIONS: u64 = 100_000;
 
-/// Longest time to live of a lease, as etcd has it.
+/// The longest time to live of a lease. It is the same as etcd's limit.
 pub const LEASE_TTL_MAX_S: i64 = 9_000_000_000;
 
 /// The most leases that a cluster may have. Each member keeps all of them in memory.
@@ -116,14 +117,14 @@ pub const SESSIONS_MAX_COUNT: u64 = 10_000;
 /// The most bytes of encoded replies that the cluster stores to answer retried writes, for all sessions together.
 pub const SESSION_REPLIES_MAX_BYTES: u64 = 64 * 1024 * 1024;
 
-/// Highest revision, and highest version of a key, that is accepted from a backup. Both grow with each write,
-/// and must never reach the end of 64 bits.
+/// The highest revision, and the highest key version, that a restore accepts from a backup. Later writes keep increasing both
+/// counters, so the limit leaves enough headroom that they never overflow 64 bits.
 pub const BACKUP_REVISION_MAX: u64 = 1 << 62;
 
 /// The longest time for which a join ticket can be valid. A ticket is a secret, so it should not stay valid for more than a month.
 pub const JOIN_TICKET_TTL_MAX_S: u64 = 31 * 24 * 60 * 60;
 
-/// Nodes that can join with one ticket.
+/// The most nodes that can join the cluster with one join ticket.
 pub const JOIN_TICKET_USES_MAX_COUNT: u32 = 1_000;
 
 /// The most bytes of entries in one read of the log, or in one append-entries message. This is well below the 16 MiB limit on a
@@ -133,25 +134,27 @@ pub const APPEND_BATCH_MAX_BYTES: usize = 4 * 1024 * 1024;
 /// The timeout of a read or a write inside the cluster, including any wait for an election.
 pub const REQUEST_TIMEOUT_MS: u64 = 5_000;
 
-/// Time for a write that may delete many keys, once it has reached the leader. Applying it can take seconds.
+/// The timeout for a write that may delete many keys, counted from when the write reaches the leader. It is long because
+/// applying such a write can take seconds.
 pub const LARGE_DELETE_TIMEOUT_MS: u64 = 30_000;
 
 /// A client's timeout for one attempt at a read or a write. The node's own timeout is shorter, so that the node's answer arrives
 /// before the client gives up.
 pub const CLIENT_ATTEMPT_TIMEOUT_MS: u64 = 7_000;
 
-/// Time for a change of the membership, including the time for a learner to catch up.
+/// The timeout for a membership change, including the wait for a learner to catch up.
 pub const MEMBERSHIP_TIMEOUT_MS: u64 = 30_000;
 
-/// The overall timeout of an HTTP request. The timeouts inside the cluster are shorter, so that the client gets their errors first.
+/// The overall timeout of an HTTP request. It is longer than the cluster's internal timeouts, so that a client gets the error of
+/// an internal timeout before this one expires.
 pub const HTTP_REQUEST_TIMEOUT_MS: u64 = 35_000;
 
-/// The timeout for receiving the complete head of an HTTP request, and the longest time for which a connection may stay idle. A
-/// connection that sends nothing occupies a slot that another client could use.
+/// The timeout for receiving the complete head of an HTTP request, and also the idle timeout of a connection. It is needed
+/// because an idle connection counts toward the connection limit, and so could keep another client out.
 pub const HTTP_HEADER_TIMEOUT_MS: u64 = 10_000;
 
-/// Largest body of an HTTP request by default. Base64 in JSON is a third longer than the bytes, and escapes are longer
-/// still.
+/// The default size limit for an HTTP request body. It is larger than `REQUEST_MAX_BYTES` because JSON inflates keys and values:
+/// base64 adds a third, and string escapes add more.
 pub const HTTP_BODY_MAX_BYTES: usize = 6 * 1024 * 1024;
 
 /// The most bytes of client requests that a node holds at a time. Half of this is for small requests, and half for large
@@ -166,13 +169,14 @@ pub const CLIENT_REQUESTS_MAX_COUNT: usize = 8_192;
 /// for two minutes.
 pub const BACKUP_PIECE_TIMEOUT_MS: u64 = 150_000;
 
-/// Time after which the leader ends an idle stream of log entries. It opens a new one when there is something
-/// to send.
+/// How long a stream of log entries to a follower may be idle before the leader closes it. The leader opens a new stream when it
+/// has something to send.
 pub const STREAM_IDLE_MS: u64 = 5_000;
 
-/// The pause between two rounds of gossip, in which a node asks the members that it knows which other nodes belong to the
-/// cluster. It is short enough that a node that was down admits a leader that joined meanwhile within about one election
-/// timeout. However many unknown peers call, they cause at most one round in each interval.
+/// The pause between two rounds of gossip. In a round, a node asks the members that it knows which other nodes belong to the cluster.
+///
+/// A node that was down may not know a leader that joined meanwhile. The pause is short enough for the node to admit that leader
+/// within about one election timeout. It is also a rate limit: calls from unknown peers trigger at most one round per interval.
 pub const VOUCHING_INTERVAL_MS: u64 = 1_000;
 
 /// The time for which a stopping node waits for requests in flight, and for each of its components to stop.
@@ -188,8 +192,8 @@ const _: () = assert!(MEMBERSHIP_TIMEOUT_MS < HTTP_REQUEST_TIMEOUT_MS);
 const _: () = assert!(LARGE_DELETE_TIMEOUT_MS < HTTP_REQUEST_TIMEOUT_MS);
 const _: () = assert!(RequestLimits::CEILING.json_max_bytes() <= CLIENT_REQUESTS_MAX_BYTES / 2);
 
-/// Warnings and errors that are remembered for a support bundle.
+/// The number of recent warnings and errors that a node keeps in memory for its support bundle (its diagnostic report).
 pub const RECENT_PROBLEMS_MAX_COUNT: usize = 100;
 
-/// The most bytes of each warning's or error's message that are kept for a support bundle.
+/// The size limit for each warning or error message that is kept for a support bundle. Longer messages are truncated.
 pub const RECENT_PROBLEM_MAX_BYTES: usize = 1_024;

@@ -1,4 +1,4 @@
-//! Nodes as the cluster knows them: id, key, addresses.
+//! The types that identify a node (ID, public key and addresses) and a cluster.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -8,8 +8,8 @@ use data_encoding::HEXLOWER_PERMISSIVE;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-/// A node's number in its cluster, 1 or more. It belongs to one data directory permanently: a node that has
-/// lost its disk rejoins with another ID.
+/// A node's ID within its cluster, 1 or more. An ID is permanently tied to one data directory, so a node that has lost its disk
+/// rejoins with a new ID.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct NodeId(pub u64);
@@ -28,7 +28,7 @@ impl fmt::Display for NodeId {
     }
 }
 
-/// openraft's test suite makes node ids from numbers.
+/// This conversion exists for openraft's test suite, which creates node IDs from numbers.
 impl From<u64> for NodeId {
     fn from(id: u64) -> Self {
         Self(id)
@@ -63,10 +63,11 @@ impl PublicKey {
 }
 
 impl PublicKey {
-    /// Converts a bytes field of a logged request to a key. The request must be one that the leader created, because the leader
-    /// always writes a complete key.
+    /// Converts a bytes field of a request in the Raft log to a public key. Use it only for requests that the leader created,
+    /// because only those are sure to hold a complete key.
     ///
     /// # Panics
+    ///
     /// If the field does not have 32 bytes.
     pub fn of_message(bytes: &[u8]) -> Self {
         Self(bytes.try_into().expect("a leader writes the whole key"))
@@ -130,9 +131,9 @@ pub struct NodeInfo {
     pub public_key: PublicKey,
     /// The last known addresses of the node's iroh endpoint. A running node may know newer ones.
     pub addresses: Vec<SocketAddr>,
-    /// The relay that it can be reached through.
+    /// The relay server through which the node can be reached.
     pub relay_url: Option<String>,
-    /// Where its HTTP API listens, as a hint for clients.
+    /// The address of the node's HTTP API, as a hint for clients.
     pub http_addr: Option<SocketAddr>,
 }
 
@@ -141,9 +142,9 @@ pub struct NodeInfo {
 #[serde(transparent)]
 pub struct ClusterId(pub Uuid);
 
-/// The mask of the bits that a cluster ID keeps when `aspen-node recover` gives the cluster a new ID. Of these bits, 58 are
-/// random. The start and the end of the ID change, because those are the parts that people compare. The kept bits are used to
-/// check that a backup belongs to the cluster, so this mask must stay stable.
+/// Selects the middle bits of a cluster ID, which `aspen-node recover` keeps when it gives the cluster a new ID. Of these bits,
+/// 58 are random. The start and the end of the ID are replaced, because people compare IDs by those parts. The kept bits are
+/// used to check that a backup belongs to the cluster, so this mask must stay stable.
 const ANCESTRY_BITS: u128 = 0x0000_0000_ffff_ffff_ffff_ffff_0000_0000;
 
 impl ClusterId {
@@ -160,12 +161,13 @@ impl ClusterId {
         Self(Uuid::from_u128(kept | new))
     }
 
-    /// Whether both IDs are the same, or descend from the same one by [`Self::successor`].
+    /// Whether the two IDs belong to the same cluster, ignoring recoveries. This is true if they are equal, or derive from a
+    /// common ID through [`Self::successor`].
     pub fn is_related_to(self, other: Self) -> bool {
         self.0.as_u128() & ANCESTRY_BITS == other.0.as_u128() & ANCESTRY_BITS
     }
 
-    /// The ID as the 64-bit number that etcd's messages carry.
+    /// Returns the low 64 bits of the ID, for etcd's messages, in which a cluster ID is a 64-bit number.
     pub fn number(self) -> u64 {
         self.0.as_u64_pair().1
     }

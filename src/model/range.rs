@@ -14,9 +14,8 @@ use crate::error::bad;
 /// The value of `range_end` that means that the range has no upper limit.
 const LAST: &[u8] = b"\0";
 
-/// A set of keys, as etcd's messages write it. If `range_end` is empty, the set is `key` alone. Otherwise it
-/// is the keys from `key` up to but excluding `range_end`. A `range_end` of one zero byte means no upper
-/// limit.
+/// A single key or a range of keys, in the representation that etcd's messages use. If `range_end` is empty, it is `key` alone.
+/// Otherwise it is the keys from `key` up to but excluding `range_end`. A `range_end` of one zero byte means no upper limit.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct KeyRange {
     pub key: Bytes,
@@ -47,8 +46,8 @@ impl KeyRange {
         let start = Some(start.into()).filter(|start| !start.is_empty()).unwrap_or_else(|| last.clone());
         match end {
             None => Self { key: start, range_end: last },
-            // No key sorts before this `end`, so the range is empty. Return another empty range instead, because in a message an
-            // empty `range_end` means a single key, and a zero byte means no upper limit.
+            // An `end` that is empty or a single zero byte makes the range empty, because no key sorts before it. But as a
+            // `range_end`, these two values mean "a single key" and "no upper limit". So return a different empty range.
             Some(end) if end.is_empty() || end == last => {
                 Self { key: Bytes::from_static(b"\x01"), range_end: Bytes::from_static(b"\x01") }
             }
@@ -61,8 +60,8 @@ impl KeyRange {
         self.range_end.is_empty()
     }
 
-    /// Whether no key can be in the range. The bounds of such a range must not be passed to an ordered map,
-    /// which would panic.
+    /// Whether the range is empty, because its end is not after its start. Do not pass the bounds of such a range to an ordered
+    /// map, which may panic.
     pub fn is_empty(&self) -> bool {
         !self.is_key() && self.range_end != LAST && self.range_end <= self.key
     }
@@ -85,14 +84,17 @@ impl KeyRange {
         }
     }
 
-    /// Checks the lengths of the key and of `range_end`, for example in a permission.
+    /// Checks that `key` is not empty, and that neither `key` nor `range_end` exceeds the key length limit. This is used for the
+    /// range of a permission, for example.
     ///
     /// # Errors
+    ///
     /// [`KvError::EmptyKey`] and [`KvError::KeyTooLarge`].
     pub fn validate(&self) -> Result<(), KvError> {
         validate_key(&self.key)?;
         validate_length(&self.key, limits::KEY_MAX_BYTES)?;
-        // `range_end` is exclusive, so it may be the immediate successor of a key of the maximum length, which is one byte longer.
+        // Allow one extra byte in `range_end`. It is exclusive, so a range that includes a maximum-length key may end at that
+        // key plus a zero byte.
         validate_length(&self.range_end, limits::KEY_MAX_BYTES + 1)
     }
 }
@@ -124,7 +126,7 @@ fn validate_length(key: &[u8], max_bytes: usize) -> Result<(), KvError> {
     if bytes > max_bytes { Err(KvError::KeyTooLarge { bytes, max_bytes }) } else { Ok(()) }
 }
 
-/// A linearizable read of the newest values.
+/// Creates a linearizable read of the range's current values.
 impl From<KeyRange> for RangeRequest {
     fn from(KeyRange { key, range_end }: KeyRange) -> Self {
         Self { key, range_end, ..Self::default() }
@@ -148,7 +150,7 @@ impl RangeRequest {
         KeyRange { key: self.key.clone(), range_end: self.range_end.clone() }
     }
 
-    /// The revision that is asked for; none for the newest.
+    /// Returns the revision to read at, or `None` if the request reads the newest revision.
     pub fn at_revision(&self) -> Option<Revision> {
         (self.revision > 0).then(|| self.revision.into())
     }
@@ -186,7 +188,8 @@ impl RangeRequest {
 /// How old the answer to a stale read may be. A stale read does not contact the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Staleness {
-    /// Every write that was acknowledged longer ago than this is in the answer. Absent if the node does not know.
+    /// The answer's maximum staleness in milliseconds: it includes every write that was acknowledged more than this long ago.
+    /// Absent if the node does not know.
     pub age_ms: Option<u64>,
 }
 
@@ -195,7 +198,7 @@ pub struct Staleness {
 pub struct ReadReply {
     /// The newest revision in the state that was read (not the revision that was asked for).
     pub revision: Revision,
-    /// What was found.
+    /// The keys that were found, with their values.
     pub range: RangeResponse,
     /// Only for stale reads: how old the answer may be.
     pub staleness: Option<Staleness>,

@@ -1,7 +1,7 @@
-//! Distinguishes releases 0.1.1 and 0.1.2, which both report the version 0.1.0.
+//! Works out a node's actual release for display, because releases 0.1.1 and 0.1.2 both report their version as 0.1.0.
 //!
-//! Of the two, only 0.1.2 includes `vitals` in its reports. The newest cluster version that a member supports would distinguish
-//! them too. But that value is recorded by a leader, so after a downgrade it is stale until a leader is elected.
+//! Of the two, only 0.1.2 includes `vitals` in its reports, so that field tells them apart. The newest cluster version that a
+//! member supports would do so too. But a leader records that value, so after a downgrade it is stale until a leader is elected.
 //! `src/api/console/cluster.js` has the same rule.
 
 use super::{MemberCheck, NodeReport};
@@ -15,15 +15,18 @@ fn release(reported: &str, leader_priority: Option<u32>) -> &str {
 }
 
 impl NodeReport {
-    /// The node's actual release, to show to people. Call this only if the node's cluster has a cluster version. A cluster
-    /// without one really runs 0.1.0, which this function would mistake for a later release, so use the field `version` there.
+    /// Returns the node's actual release for display, correcting releases 0.1.1 and 0.1.2, which report themselves as 0.1.0.
+    ///
+    /// Call this only if the cluster's status includes a cluster version. If it does not, the cluster really runs 0.1.0, which
+    /// this function would mistake for a later release. Show the field `version` in that case.
     pub fn release(&self) -> &str {
         release(&self.version, self.vitals.as_ref().map(|vitals| vitals.leader_priority))
     }
 }
 
 impl MemberCheck {
-    /// The version to show to people. Releases 0.1.1 and 0.1.2 report their `version` as 0.1.0.
+    /// Returns the member's actual release for display. It differs from `version` for releases 0.1.1 and 0.1.2, which report
+    /// themselves as 0.1.0.
     pub fn release(&self) -> Option<&str> {
         self.version.as_deref().map(|version| release(version, self.leader_priority))
     }

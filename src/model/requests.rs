@@ -18,7 +18,8 @@ use super::{
 use crate::error::bad;
 
 impl Session {
-    /// Starts a session with its first write. `since` is a revision that the client has seen.
+    /// Creates a session with a random ID and the sequence number 1, for the session's first write. `since` is a revision that
+    /// the client has already seen.
     pub fn new(since: Revision) -> Self {
         Self::of(Uuid::new_v4(), 1, since)
     }
@@ -40,22 +41,22 @@ impl Request {
         Self { op: Some(op.into()), ..Self::default() }
     }
 
-    /// Sets one key.
+    /// Creates a request that sets one key.
     pub fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
         Self::new(PutRequest::new(key, value))
     }
 
-    /// Deletes the keys of a range.
+    /// Creates a request that deletes all keys in `range`.
     pub fn delete(range: KeyRange) -> Self {
         Self::new(DeleteRangeRequest::from(range))
     }
 
-    /// Runs operations at one revision, without a condition.
+    /// Creates a transaction without comparisons, which runs all the given operations at one revision.
     pub fn all(success: Vec<RequestOp>) -> Self {
         Self::new(TxnRequest { success, ..TxnRequest::default() })
     }
 
-    /// Compacts the history before a revision.
+    /// Creates a request that compacts the history before `revision`.
     pub fn compact(revision: Revision) -> Self {
         Self::new(CompactionRequest { revision: revision.into(), physical: false })
     }
@@ -97,8 +98,8 @@ impl Request {
         }
     }
 
-    /// Whether this build knows every enum value in the request. An unknown value would be read as the enum's
-    /// first one.
+    /// Whether the request has an operation, and this build recognizes all of the request's enum values. The check is needed
+    /// because protobuf decoding treats an unknown value as the enum's first variant.
     pub fn is_known(&self) -> bool {
         match &self.op {
             None => false,
@@ -107,7 +108,7 @@ impl Request {
         }
     }
 
-    /// Whether the request can be sent again without a session after an unknown outcome.
+    /// Whether the request is safe to retry without a session, even if the first attempt may already have been applied.
     pub fn is_idempotent(&self) -> bool {
         match &self.op {
             Some(Op::Restore(step)) => step.is_idempotent(),
@@ -126,11 +127,12 @@ impl Request {
         [&txn.success, &txn.failure].into_iter().try_for_each(|list| Written::by(list).map(drop))
     }
 
-    /// Checks the rules and limits that hold whatever a cluster's settings are. A node also checks the
-    /// request against its own settings, with [`Self::ensure_within`].
+    /// Checks the rules and limits that do not depend on configuration. A node also checks the request against its configured
+    /// limits, with [`Self::ensure_within`].
     ///
     /// # Errors
-    /// If the request exceeds one of the [`limits`], each of which has its own error, or is malformed.
+    ///
+    /// If the request is malformed or exceeds one of the [`limits`]. Each limit has its own error.
     pub fn validate(&self) -> Result<(), KvError> {
         self.ensure_within(&limits::RequestLimits::CEILING)?;
         if let Some(session) = &self.session {
@@ -150,14 +152,15 @@ impl Request {
             Some(Op::LeaseGrant(grant)) => grant.validate(),
             Some(Op::Restore(step)) => step.validate(),
             Some(Op::Auth(change)) => change.validate(),
-            // Only the leader may make this request: a client that could send it could admit any node.
+            // Only the leader may create admission requests, which control who may join the cluster. A client that could send
+            // one could let any node join.
             Some(Op::Admission(_)) => Err(KvError::NotForClients),
         }
     }
 }
 
 impl PutRequest {
-    /// Sets one key.
+    /// Creates a put that sets `key` to `value`.
     pub fn new(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
         Self { key: key.into(), value: value.into(), ..Self::default() }
     }
@@ -180,8 +183,8 @@ impl LeaseGrantRequest {
         if self.ttl > max_s {
             return Err(KvError::LeaseTooLong { ttl_s: self.ttl, max_s });
         }
-        // If the client names no ID, the member that accepts the request must have chosen one, because every
-        // replica must grant the same lease.
+        // A grant needs an ID by this point, so that every replica creates the same lease. If the client gave none, the member
+        // that accepted the request must already have chosen one.
         if self.id == 0 { Err(bad("the lease has no ID".to_owned())) } else { Ok(()) }
     }
 }
@@ -205,8 +208,8 @@ impl DeleteRangeRequest {
 }
 
 impl Compare {
-    /// Creates a comparison of one property of a key with the operand. The kind of the operand selects the
-    /// property, such as the value or the version.
+    /// Creates a transaction condition that compares a property of `key` with `operand`, using the operator `result`. The
+    /// variant of `operand` selects the property, such as the value or the version.
     pub fn new(key: impl Into<Bytes>, result: CompareResult, operand: TargetUnion) -> Self {
         let target = match operand {
             TargetUnion::Version(_) => CompareTarget::Version,
@@ -238,24 +241,24 @@ impl Compare {
 }
 
 impl TxnRequest {
-    /// Whether it may put a key.
+    /// Whether the transaction has a put in either branch, including nested transactions.
     pub fn puts(&self) -> bool {
         self.any(&|op| matches!(op, OneOf::RequestPut(_)))
     }
 
-    /// Whether it changes nothing, whichever branch runs.
+    /// Whether the transaction is read-only: both branches contain only range reads, including in nested transactions.
     pub fn only_reads(&self) -> bool {
         !self.any(&|op| !matches!(op, OneOf::RequestRange(_)))
     }
 
-    /// Whether a node may answer this transaction from its local state. That is so if its only operations are range reads, and
-    /// all of those have etcd's flag `serializable`.
+    /// Whether a node may answer this transaction from its local state. This requires at least one operation, and every
+    /// operation must be a range read with etcd's `serializable` flag.
     pub fn is_serializable(&self) -> bool {
         let is_serializable = |op: &OneOf| matches!(op, OneOf::RequestRange(range) if range.serializable);
         self.any(&is_serializable) && !self.any(&|op| !is_serializable(op))
     }
 
-    /// Whether a range, put or delete in either branch, at any depth, meets a condition.
+    /// Whether `meets` returns true for any range read, put or delete in either branch, including nested transactions.
     fn any(&self, meets: &dyn Fn(&OneOf) -> bool) -> bool {
         self.success.iter().chain(&self.failure).any(|op| match &op.request {
             Some(OneOf::RequestTxn(txn)) => txn.any(meets),
@@ -274,7 +277,8 @@ impl TxnRequest {
         self.compare.iter().all(Compare::is_known) && self.success.iter().chain(&self.failure).all(is_known)
     }
 
-    /// Whether its reply may hold keys.
+    /// Whether the transaction's reply may contain keys, because it has a range read, or a put or delete that asks for previous
+    /// values.
     fn reads(&self) -> bool {
         self.any(&|op| match op {
             OneOf::RequestPut(put) => put.prev_kv,
@@ -366,7 +370,7 @@ impl From<Admission> for Op {
     }
 }
 
-/// The reply to a write, with its reservation in the node's memory for replies.
+/// The reply to a write, together with the memory that the node has reserved for that reply.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct WriteReply {
     pub reply: Reply,
@@ -381,7 +385,7 @@ impl From<Reply> for WriteReply {
 }
 
 impl Reply {
-    /// What the operations of a transaction did; empty for other requests.
+    /// Returns the result of each operation that a transaction ran. The slice is empty if the request was not a transaction.
     pub fn responses(&self) -> &[ResponseOp] {
         match &self.outcome {
             Some(Outcome::Txn(txn)) => &txn.responses,

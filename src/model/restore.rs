@@ -18,25 +18,26 @@ impl RestoreStep {
         Self { id: Bytes::copy_from_slice(id.0.as_bytes()), step: Some(step) }
     }
 
-    /// Creates the step that begins to restore a backup taken at `revision`. The restore's data is staged until it is committed.
-    /// This step discards what an earlier restore has staged.
+    /// Creates the step that begins to restore a backup taken at `revision`. Later steps stage the backup's data, which takes
+    /// effect only when the restore is committed. This step discards any data that an earlier restore has staged.
     pub fn begin(id: RestoreId, revision: Revision, replace: bool) -> Self {
         Self::of(id, Step::Begin(RestoreBegin { revision: revision.into(), replace }))
     }
 
-    /// Creates the step that stages one of the [`BackupCatalog::parts`]. The catalog holds a backup's leases, users, roles and
-    /// clients.
+    /// Creates the step that stages one part of a backup's catalog, as split by [`BackupCatalog::parts`]. The catalog holds the
+    /// backup's leases, users, roles and clients.
     pub fn catalog(id: RestoreId, part: BackupCatalog) -> Self {
         Self::of(id, Step::Catalog(RestoreCatalog { part: Some(part), token_key: Bytes::new() }))
     }
 
-    /// Creates a step that keeps an import from another store up to date, by applying the changes that the source store has made
-    /// since the copy. The restore `id` must already have committed the source's keys with their original revisions.
+    /// Creates a step that keeps an import from another store up to date. The step applies `events`, which are changes that the
+    /// source store made after its keys were copied. The restore `id` must already have committed those keys with their original
+    /// revisions.
     pub fn mirror(id: RestoreId, number: u64, events: Vec<Event>) -> Self {
         Self::of(id, Step::Mirror(RestoreMirror { number, events }))
     }
 
-    /// Stages the keys of one chunk.
+    /// Creates the step that stages one chunk of the backup's keys and values.
     pub fn chunk(id: RestoreId, number: u64, checksum: u32, rows: Bytes) -> Self {
         Self::of(id, Step::Chunk(RestoreChunk { number, checksum, rows }))
     }
@@ -46,31 +47,32 @@ impl RestoreStep {
         Self::of(id, Step::Commit(totals))
     }
 
-    /// Discards what a restore has staged. Without an ID, it aborts any restore in progress.
+    /// Creates the step that aborts the restore `id` and discards its staged data. If `id` is `None`, the step aborts whichever
+    /// restore is in progress.
     pub fn abort(id: Option<RestoreId>) -> Self {
         let id = id.map_or_else(Bytes::new, |id| Bytes::copy_from_slice(id.0.as_bytes()));
         Self { id, step: Some(Step::Abort(RestoreAbort {})) }
     }
 
-    /// Creates the step that raises the store's revision as a restore does, but keeps the keys. It is for a store that has lost
-    /// its newest writes, whose revisions must not be used again.
+    /// Creates the step that raises the store's revision as a restore does, but keeps the keys. Use it after a store has lost
+    /// its newest writes, so that new writes do not reuse their revision numbers.
     pub fn raise_revision(id: RestoreId) -> Self {
         Self::of(id, Step::RaiseRevision(RevisionRaise {}))
     }
 
-    /// The ID of the step's restore. It is `None` for an abort of any restore in progress.
+    /// Returns the ID of the restore that this step belongs to. Returns `None` for an abort that targets whichever restore is in
+    /// progress.
     pub fn restore_id(&self) -> Option<RestoreId> {
         Uuid::from_slice(&self.id).ok().map(RestoreId)
     }
 
-    /// Whether the step can safely be sent again after an unknown outcome. The risk is that another restore has begun meanwhile:
-    /// a repeated begin would discard what the other restore has staged, and a repeated abort without an ID would abort the
-    /// other restore.
+    /// Whether the step is safe to retry if its outcome is unknown. All steps are, except a begin and an abort without an ID. If
+    /// another restore has begun meanwhile, retrying either of those would discard that restore's staged data.
     pub fn is_idempotent(&self) -> bool {
         self.restore_id().is_some() && !matches!(self.step, Some(Step::Begin(_)))
     }
 
-    /// Runs the checks on a step that need neither the store nor the format of a backup's rows.
+    /// Validates the step as far as possible without reading the store or decoding the backup's rows.
     pub(super) fn validate(&self) -> Result<(), KvError> {
         let names_any = self.id.is_empty() && matches!(self.step, Some(Step::Abort(_)));
         if self.restore_id().is_none() && !names_any {
@@ -100,7 +102,8 @@ impl RestoreStep {
     }
 }
 
-/// Checks that an event has a key, a size and revisions that a real store could have produced.
+/// Checks that an imported change is plausible: it has a key and a known type, and its size, revisions and version are within
+/// valid limits.
 fn check_event(event: &Event) -> Result<(), String> {
     let (Ok(kind), Some(kv)) = (EventType::try_from(event.r#type), &event.kv) else {
         return Err("an event has no key, or an unknown type".to_owned());
@@ -123,7 +126,7 @@ impl From<RestoreStep> for Op {
     }
 }
 
-/// Checks that a backup's revision is low enough for a real store to have reached it.
+/// Checks that a backup's revision is at most `BACKUP_REVISION_MAX`. No real store reaches a higher one.
 pub fn ensure_reached(revision: Revision) -> Result<(), String> {
     let max = limits::BACKUP_REVISION_MAX;
     if revision.0 <= max {
@@ -135,11 +138,11 @@ pub fn ensure_reached(revision: Revision) -> Result<(), String> {
 /// Where and when a backup was made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupOrigin {
-    /// The cluster.
+    /// The cluster that was backed up.
     pub cluster_id: Option<ClusterId>,
-    /// The member that made it.
+    /// The member that made the backup.
     pub node_id: NodeId,
-    /// When, in milliseconds since 1970, by that member's clock.
+    /// When the backup was made, in milliseconds since 1970, by the clock of the member that made it.
     pub created_ms: u64,
 }
 

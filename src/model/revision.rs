@@ -1,11 +1,11 @@
-//! The counter of writes.
+//! `Revision`, the cluster-wide counter of writes.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// The cluster-wide counter of writes. It grows by one with each request that changes a key, from 1 for the
-/// empty store. 0 means no revision. Messages carry it as a signed number, as etcd's do.
+/// The cluster-wide counter of writes. An empty store is at revision 1, and each request that changes any keys adds one. 0 means
+/// no revision. Protobuf messages carry it as a signed number, as etcd's do.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Revision(pub u64);
@@ -17,13 +17,13 @@ impl Revision {
     }
 }
 
-/// Converts a number to the signed type of messages. A number that does not fit becomes `i64::MAX`, which no
-/// store reaches either.
+/// Converts a number, such as a revision, to the `i64` that protobuf messages use. Larger numbers are clamped to `i64::MAX`,
+/// which is still beyond any value that a store reaches.
 pub fn signed(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
-/// A negative number is not a revision, and is converted to 0, as etcd treats it.
+/// Converts a revision from a protobuf message. A negative number becomes 0 (no revision), as in etcd.
 impl From<i64> for Revision {
     fn from(number: i64) -> Self {
         Self(u64::try_from(number).unwrap_or(0))

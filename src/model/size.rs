@@ -15,8 +15,8 @@ struct Sizes {
     value_max_bytes: usize,
     /// The most comparisons in a transaction, and the most operations in each branch of a transaction.
     branch_ops_max_count: usize,
-    /// How many more comparisons and operations are allowed in total, including nested transactions. It
-    /// counts down from `ops_max_count` during a check.
+    /// The remaining budget of comparisons and operations for the whole transaction, including nested ones. It starts at
+    /// `ops_max_count` and counts down during a check.
     ops_left: usize,
     ops_max_count: usize,
 }
@@ -113,7 +113,8 @@ impl Sizes {
     }
 
     fn range(&self, key: &[u8], range_end: &[u8]) -> Result<(), KvError> {
-        // `range_end` is exclusive, so it may be the immediate successor of a key of the maximum length, which is one byte longer.
+        // Allow one extra byte in `range_end`. It is exclusive, so a range that includes a maximum-length key may end at that
+        // key plus a zero byte.
         for (bytes, max_bytes) in [(key.len(), self.key_max_bytes), (range_end.len(), self.key_max_bytes + 1)]
         {
             if bytes > max_bytes {

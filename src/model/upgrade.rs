@@ -1,5 +1,5 @@
-//! Types for the downgrade window: the time after the members' binaries are upgraded during which the cluster version is not yet
-//! raised, so that the previous release can be reinstalled.
+//! Types for the downgrade window. After the members' binaries are upgraded, the cluster keeps its old cluster version for a
+//! while, so that the previous release can still be reinstalled. That period is the downgrade window.
 
 use std::collections::BTreeMap;
 
@@ -12,12 +12,12 @@ use super::{ClusterVersion, NodeId};
 pub struct PendingUpgrade {
     /// The newer cluster version.
     pub version: ClusterVersion,
-    /// The earliest time at which the downgrade window ends, in milliseconds since 1970. It is absent if the window stays open
-    /// because a member has set `cluster_version_max` or still runs an older build.
+    /// The earliest time at which a downgrade stops being possible, in milliseconds since 1970. It is absent if no end is in
+    /// sight, because a member has set `cluster_version_max` or still runs an older build.
     pub rollback_until_ms: Option<u64>,
-    /// For each member that prevents the cluster version from being raised, a message that says why.
+    /// Why the cluster version cannot be raised yet: one message for each member that blocks it.
     pub held_by: Vec<String>,
-    /// The features that stay unavailable until the cluster has this version.
+    /// The features that stay unavailable until the cluster reaches `version`.
     pub waiting: Vec<String>,
 }
 
@@ -25,26 +25,27 @@ pub struct PendingUpgrade {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RollbackTerms {
-    /// Its setting `rollback_window_s`.
+    /// The node's setting `rollback_window_s`: for how many seconds a downgrade stays possible after an upgrade.
     pub window_s: u64,
-    /// Its setting `cluster_version_max`.
+    /// The node's setting `cluster_version_max`: the highest cluster version that the node allows.
     pub version_max: Option<ClusterVersion>,
     /// How often the node has started, including this start.
     pub starts: u64,
-    /// How much of the downgrade window has passed, as far as the node knows.
+    /// This node's measure of how much of the downgrade window has passed. The window is the time after an upgrade during which
+    /// a downgrade stays possible.
     pub timer: WindowTimer,
 }
 
-/// Measures how long all members have supported a cluster version. It is stored, so its format must stay
-/// stable.
+/// Measures how long all members have supported a new cluster version, which determines when the cluster may switch to that
+/// version. The timer is persisted, so its format must stay stable.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WindowTimer {
     /// The cluster version that the timer is for.
     pub version: ClusterVersion,
-    /// The nodes that have run an older build, sorted by ID. The number identifies the node's last start on such a build: it is
-    /// the node's count of starts at that time.
+    /// For each node that has run a build without support for `version`: its ID, and its start count when it last started on
+    /// such a build. Sorted by node ID.
     pub old_starts: Vec<(NodeId, u64)>,
-    /// The time that has been counted since the last of the starts in `old_starts`.
+    /// The milliseconds that the timer has counted. The count restarts whenever `old_starts` records another start on an older build.
     pub elapsed_ms: u64,
 }
 
@@ -54,8 +55,9 @@ impl WindowTimer {
         Self { version: ClusterVersion::NEWEST, old_starts, elapsed_ms: 0 }
     }
 
-    /// Combines two timers. The result has the longer elapsed time, except that a timer's time is ignored if that timer does not
-    /// know of a start on an older build that the other timer has recorded.
+    /// Merges two timers, keeping each node's latest start on an older build and the longer elapsed time. A timer that has
+    /// missed one of those starts counts as zero, because such a start resets the time. If the timers are for different
+    /// versions, `self` is returned unchanged.
     #[must_use]
     pub fn merge(self, other: &Self) -> Self {
         if other.version != self.version {

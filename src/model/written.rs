@@ -1,4 +1,4 @@
-//! Finds a key that a transaction puts twice, or puts and deletes. etcd refuses both.
+//! Detects a transaction that puts the same key twice, or that both puts and deletes a key. etcd refuses such transactions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -28,7 +28,7 @@ impl<'r> Written<'r> {
         for op in ops {
             let Some(OneOf::RequestTxn(txn)) = &op.request else { continue };
             let (success, failure) = (Self::by(&txn.success)?, Self::by(&txn.failure)?);
-            // Only one of the two branches runs, so both may put the same key.
+            // Take the union of the two branches' puts. Only one branch runs, so a key that both branches put is not a duplicate.
             for key in success.puts.union(&failure.puts) {
                 all.put(key)?;
             }
@@ -68,7 +68,7 @@ impl<'r> Written<'r> {
         self.delete(range.key, end);
     }
 
-    /// Adds a range, merged with those that it overlaps.
+    /// Records a deleted range, and merges it with any recorded ranges that it overlaps.
     fn delete(&mut self, start: Bytes, mut end: Option<Bytes>) {
         let start = self.deleted_from(&start).cloned().unwrap_or(start);
         while let Some((next, _)) = self.deletes.range(start.clone()..).next()

@@ -9,8 +9,8 @@ use crate::messages::authpb::Permission;
 use crate::messages::authpb::permission::Type;
 use crate::{AuditRecord, Client, KeyRange, NodeId, PublicKey};
 
-/// The permissions of a client, which cover all keys of its roles, prefixes and ranges. A new client that has
-/// none of these gets the empty prefix, which covers every key.
+/// A client's permissions. The client may use every key that one of its roles, prefixes or ranges covers. If all three lists are
+/// empty, a new client gets the empty prefix, which covers every key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RightsForm {
@@ -22,7 +22,7 @@ pub struct RightsForm {
 }
 
 impl RightsForm {
-    /// Creates a client with these permissions, which has no key or token yet.
+    /// Builds a `Client` with this name and these permissions. The client has no public key or token yet.
     pub fn for_client(self, name: String) -> Client {
         let Self { roles, mut prefixes, ranges, read_only } = self;
         if roles.is_empty() && prefixes.is_empty() && ranges.is_empty() {
@@ -68,21 +68,21 @@ impl fmt::Display for RightsForm {
     }
 }
 
-/// The body of `POST /clients`. If it sets neither `public_key` nor `token`, the reply has a ticket with which the client can
-/// register one key.
+/// The body of `POST /clients`, which registers a client. If it sets neither `public_key` nor `token`, the reply contains a
+/// ticket: a one-time secret with which the client can register its public key later.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NewClientForm {
     pub name: String,
     #[serde(default)]
     pub rights: RightsForm,
-    /// The key of a client that has one already.
+    /// The client's public key, if the client already has a key pair.
     #[serde(default)]
     pub public_key: Option<PublicKey>,
     /// Gives the client a bearer token instead of a key.
     #[serde(default)]
     pub token: bool,
-    /// Seconds within which the ticket must be used.
+    /// The lifetime in seconds of the ticket in the reply. The client must use the ticket within this time.
     #[serde(default)]
     pub ttl_s: Option<u64>,
 }
@@ -93,18 +93,19 @@ pub struct NewClientForm {
 pub enum NewClient {
     /// A ticket to pass to `aspen connect`.
     Ticket(String),
-    /// A token to send in the header `authorization`.
+    /// A bearer token for the client to send in the `authorization` header.
     Token(String),
 }
 
-/// A client in a list.
+/// One client in the reply to `GET /clients`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientForm {
     pub name: String,
     pub rights: RightsForm,
-    /// Absent for a client with a token or an unused ticket.
+    /// The client's public key. Absent if the client authenticates with a token, or has not yet used its ticket to register a key.
     pub public_key: Option<PublicKey>,
-    /// Present until the ticket is used.
+    /// When the client's ticket for registering a key expires, in milliseconds since 1970. Present only while the client has an
+    /// unused ticket.
     pub ticket_expires_at_ms: Option<u64>,
 }
 
@@ -117,21 +118,21 @@ impl From<&Client> for ClientForm {
     }
 }
 
-/// `GET /clients`.
+/// The reply to `GET /clients`, which lists the registered clients.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientsForm {
-    /// The clients that all members admit.
+    /// The clients that are stored in the replicated state, and that every member therefore admits.
     pub clients: Vec<ClientForm>,
     /// The clients in the settings of the answering node.
     pub configured: Vec<ClientForm>,
 }
 
-/// `GET /audit`.
+/// The reply to `GET /audit`, which lists the newest records of the audit log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditForm {
     /// The records, oldest first.
     pub records: Vec<AuditRecordForm>,
-    /// False if no quorum confirmed that the answering node has the newest records.
+    /// Whether a quorum confirmed that the answering node is up to date. If false, the newest records may be missing.
     pub is_current: bool,
 }
 
@@ -143,7 +144,7 @@ pub struct AuditRecordForm {
     pub user: String,
     pub action: String,
     pub detail: String,
-    /// `done`, `error: …`, or `begun` if the end was not recorded.
+    /// How the operation ended: `done` or `error: …`. It is `begun` if only the operation's start was recorded.
     pub outcome: String,
 }
 

@@ -17,13 +17,13 @@ const JOIN_TICKET_TTL_DEFAULT_S: u64 = 60 * 60;
 /// The error code for a request that was meant for another cluster.
 pub const OTHER_CLUSTER: &str = "other_cluster";
 
-/// The advice that goes with the error code `OTHER_CLUSTER`.
+/// The advice for the user that an error with the code `OTHER_CLUSTER` carries in its `action` field.
 pub const OTHER_CLUSTER_ACTION: &str = "use the addresses of the intended cluster: a node that lost its data directory may have bootstrapped a new, empty cluster at its old address. If this is the intended cluster, for example after `aspen-node recover`, specify its ID or restart the client";
 
-/// `GET /health`: whether this node serves, and the cluster as it sees it.
+/// The reply to `GET /health`: whether the answering node serves requests, and its view of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HealthForm {
-    /// Whether it takes reads and writes.
+    /// Whether the node accepts reads and writes.
     pub healthy: bool,
     /// The value of `healthy` as a string, "true" or "false", which is what etcd's clients read.
     #[serde(default)]
@@ -34,11 +34,11 @@ pub struct HealthForm {
     pub detail: String,
     /// The answering node.
     pub node_id: NodeId,
-    /// Its cluster, once it belongs to one.
+    /// The ID of the node's cluster. Absent until the node belongs to a cluster.
     pub cluster_id: Option<ClusterId>,
     /// The node's role in Raft.
     pub role: Role,
-    /// The leader that it follows, or itself.
+    /// The current leader as far as the node knows, which may be the node itself.
     pub leader: Option<NodeId>,
     /// The current term.
     pub term: u64,
@@ -48,7 +48,7 @@ pub struct HealthForm {
     pub voters: usize,
     /// The number of learners.
     pub learners: usize,
-    /// The health of its disk. Absent if the node does not monitor its disk.
+    /// The health of the node's disk. Absent if the node does not monitor its disk.
     #[serde(default)]
     pub disk: Option<DiskState>,
 }
@@ -74,11 +74,11 @@ impl From<&ClusterStatus> for HealthForm {
     }
 }
 
-/// `POST /add-learner`.
+/// The body of `POST /add-learner`, which adds a node to the cluster as a non-voting member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AddLearnerForm {
-    /// The new node's ticket.
+    /// The new node's ticket: the string that holds its ID, public key and addresses.
     pub ticket: String,
 }
 
@@ -100,13 +100,13 @@ pub struct ChangeMembershipForm {
     pub force: bool,
 }
 
-/// `POST /replace-member`: a new node takes the place of another.
+/// The body of `POST /replace-member`, which replaces a member with a new node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReplaceMemberForm {
     /// The member that is replaced.
     pub node_id: NodeId,
-    /// The new node's ticket.
+    /// The new node's ticket: the string that holds its ID, public key and addresses.
     pub ticket: String,
 }
 
@@ -123,7 +123,7 @@ pub struct TransferLeaderForm {
 /// The answer to `POST /transfer-leader`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaderForm {
-    /// Who leads now.
+    /// The node that is now the leader.
     pub leader: NodeId,
 }
 
@@ -132,7 +132,7 @@ pub struct LeaderForm {
 pub struct FinalizedForm {
     /// The cluster's version now.
     pub cluster_version: ClusterVersion,
-    /// Whether this call has raised it.
+    /// Whether this request raised the cluster version.
     pub raised: bool,
 }
 
@@ -147,10 +147,10 @@ impl From<ChangeMembershipForm> for MembershipChange {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NewTicketForm {
-    /// Seconds until it expires.
+    /// Seconds until the ticket expires.
     #[serde(default = "default_ttl_s")]
     pub ttl_s: u64,
-    /// How many nodes may join with it.
+    /// How many nodes may join with the ticket.
     #[serde(default = "default_uses")]
     pub uses: u32,
 }
@@ -180,13 +180,13 @@ pub struct RevokedForm {
 /// The answer to `POST /tickets`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewTicket {
-    /// Its id, by which it is listed and revoked.
+    /// The ID by which the ticket is listed and revoked.
     pub id: TicketId,
     /// The ticket, which is a secret.
     pub ticket: String,
-    /// When it expires, in milliseconds of the Unix epoch.
+    /// When the ticket expires, in milliseconds since 1970.
     pub expires_at_ms: u64,
-    /// How many nodes may join with it.
+    /// How many nodes may join with the ticket.
     pub uses: u32,
 }
 
@@ -202,36 +202,36 @@ pub enum Connection {
     None,
 }
 
-/// A node that the answering one knows of.
+/// A peer that the answering node knows of, as `GET /peers` lists it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownPeer {
-    /// Its id.
+    /// The peer's node ID.
     pub node_id: NodeId,
-    /// Its key.
+    /// The peer's public key.
     pub public_key: PublicKey,
-    /// Where its iroh endpoint was reachable last.
+    /// The last known addresses of the peer's iroh endpoint, which carries the traffic between nodes.
     pub addresses: Vec<SocketAddr>,
-    /// The relay that it can be reached through.
+    /// The relay server through which the peer can be reached.
     pub relay_url: Option<String>,
-    /// Where its HTTP API listens.
+    /// The address of the peer's HTTP API.
     pub http_addr: Option<SocketAddr>,
-    /// How it is connected.
+    /// The state of the answering node's connection to the peer.
     pub connection: Connection,
     /// Why the last attempt to connect failed, if it did.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_error: Option<String>,
 }
 
-/// `GET /peers`, and the answer to `POST /peers`.
+/// The reply to `GET /peers` and to `POST /peers`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeersForm {
-    /// The answering node's own ticket, current addresses included.
+    /// The answering node's own ticket: the string that holds its ID, public key and current addresses.
     pub ticket: String,
-    /// The nodes that it knows of, without itself.
+    /// The other nodes that the answering node knows of.
     pub peers: Vec<KnownPeer>,
 }
 
-/// `POST /peers`.
+/// The body of `POST /peers`, which gives a node the keys and addresses of other nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AddPeersForm {
@@ -239,7 +239,7 @@ pub struct AddPeersForm {
     pub peers: Vec<String>,
 }
 
-/// `POST /nodes/{id}/log-filter`.
+/// The body of `POST /nodes/{id}/log-filter`, which changes which messages a running node logs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LogFilterForm {

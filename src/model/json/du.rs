@@ -4,12 +4,12 @@ use serde::{Deserialize, Serialize};
 
 use super::KeyName;
 
-/// What to measure.
+/// The body of `POST /du`, which selects the keys whose sizes are measured.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct DuForm {
-    /// The keys with this prefix.
+    /// Only the keys with this prefix are measured.
     pub prefix: KeyName,
 }
 
@@ -22,24 +22,24 @@ pub struct DuReplyForm {
     pub total: SizeForm,
     /// The sizes grouped by the next path segment, such as `/registry/pods/` below `/registry/`.
     pub prefixes: Vec<SizeForm>,
-    /// Single keys, including deleted ones that have a history.
+    /// The largest individual keys. A deleted key can be listed too, as long as its history is stored.
     pub largest_keys: Vec<SizeForm>,
     /// The key at which the measurement stopped, if it ran out of time. This key and all later keys are not counted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stopped_at: Option<KeyName>,
 }
 
-/// The size of a prefix or a key. Bytes are those of keys and values before compression.
+/// The size of one key, or of all keys with a prefix. The byte counts cover keys and values, before compression.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct SizeForm {
     /// The prefix or the key.
     pub name: KeyName,
-    /// Keys that exist.
+    /// The number of keys that currently exist.
     pub keys: u64,
     /// The size of the keys that exist, with their current values.
     pub bytes: u64,
-    /// Earlier versions and deletions that are not compacted.
+    /// The number of earlier versions and deletions that have not been compacted yet.
     pub history_versions: u64,
     /// The size of the earlier versions and deletions that are not compacted.
     pub history_bytes: u64,

@@ -12,19 +12,19 @@ pub struct ErrorForm {
     pub error: ErrorBody,
 }
 
-/// An error as programs and people read it.
+/// The description of an error in a reply, with a code for programs and a message for people.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ErrorBody {
-    /// Its stable name.
+    /// A stable name for the kind of error, which programs can match on.
     pub code: String,
     /// What happened, in a sentence.
     pub message: String,
-    /// What to do about it.
+    /// Advice on what the user should do about the error.
     pub action: String,
     /// Where the leader is, if that is known and is relevant to this error.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader: Option<LeaderHint>,
-    /// The error's values by field name, such as `max_bytes`, so that a program need not parse the message.
+    /// The error's parameters by name, such as `max_bytes`, so that a program need not parse the message.
     #[serde(default, skip_serializing_if = "Map::is_empty")]
     pub details: Map<String, Value>,
 }

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::{Encoding, FormError, is_false};
 use crate::{KeyRange, KeyValue, Revision};
 
-/// The revision that was the newest at a time.
+/// The reply to `GET /revision`: the revision that was the newest at the requested time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevisionAtForm {
     /// The revision.
@@ -25,13 +25,13 @@ pub struct TimeSpan {
     pub time_ms: u64,
 }
 
-/// The times of a range of revisions.
+/// The reply to `GET /revision-times`: when each revision in the requested range was made.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevisionTimesForm {
-    /// The spans of revisions, in ascending order. Compacted revisions are in no span, and neither are revisions that were made
-    /// before the cluster reached version 4.
+    /// The revisions, grouped by the second in which they were made, in ascending order. Compacted revisions are left out. So
+    /// are revisions from before cluster version 4, which have no timestamps.
     pub spans: Vec<TimeSpan>,
-    /// Whether the range continues after the last span.
+    /// Whether the requested range has more revisions after the last entry of `spans`.
     pub more: bool,
     /// The newest revision. It includes every write that was acknowledged before `now_ms`.
     pub revision: u64,
@@ -51,19 +51,19 @@ impl RevisionTimesForm {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct HistoryForm {
-    /// One key.
+    /// Return only the changes of this key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// Every key with this prefix.
+    /// Return the changes of every key with this prefix.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prefix: Option<String>,
-    /// The first revision; the oldest that is kept if absent.
+    /// The first revision whose changes are returned. Defaults to the oldest revision that has not been compacted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<u64>,
-    /// The last revision; the newest if absent.
+    /// The last revision whose changes are returned. Defaults to the newest revision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<u64>,
-    /// The `next` of the previous page. It overrides `from`.
+    /// Where to continue: the `next` field of the previous page's reply. It overrides `from`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resume: Option<HistoryPosition>,
     /// The most changes to return.
@@ -80,20 +80,20 @@ pub struct HistoryForm {
 /// The position of a change in the history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HistoryPosition {
-    /// Its revision.
+    /// The revision that made the change.
     pub revision: u64,
-    /// Its number within the revision.
+    /// The change's index among the changes of that revision, starting at 0.
     pub index: u32,
 }
 
 /// A [`HistoryForm`] after it has been decoded and validated.
 #[derive(Clone, Debug)]
 pub struct HistoryQuery {
-    /// The keys.
+    /// The keys whose changes are returned.
     pub range: KeyRange,
-    /// The first change; the oldest that is kept if absent.
+    /// The position of the first change to return. If it is `None`, the page starts at the oldest change that has not been compacted.
     pub from: Option<HistoryPosition>,
-    /// The last revision, which may be in the future.
+    /// The last revision whose changes are returned. It may be higher than the store's newest revision.
     pub to: Revision,
     /// The most changes to return; at least 1.
     pub limit: u64,
@@ -130,11 +130,11 @@ impl HistoryForm {
 pub struct HistoryReplyForm {
     /// The newest revision.
     pub revision: u64,
-    /// The oldest revision that is kept.
+    /// The oldest revision that compaction has kept.
     pub compacted_revision: u64,
     /// The changes. The list may be empty although further pages follow.
     pub changes: Vec<PastChangeForm>,
-    /// Where the next page begins; absent on the last one.
+    /// Where the next page begins, to be sent as `resume` in the next request. Absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<HistoryPosition>,
 }
@@ -143,21 +143,21 @@ pub struct HistoryReplyForm {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ChangeKind {
-    /// It set the key.
+    /// The change set the key.
     Put,
-    /// It deleted the key.
+    /// The change deleted the key.
     Delete,
 }
 
 /// A change of one key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PastChangeForm {
-    /// Its revision.
+    /// The revision that made the change.
     pub revision: u64,
-    /// The start of the second in which it was made, in milliseconds since 1970; absent if unknown.
+    /// When the change was made, in milliseconds since 1970, rounded down to the second. Absent if the time is unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_ms: Option<u64>,
-    /// What it did.
+    /// Whether the change was a put or a delete.
     #[serde(rename = "type")]
     pub kind: ChangeKind,
     /// The key.
@@ -171,9 +171,10 @@ pub struct PastChangeForm {
 }
 
 impl PastChangeForm {
-    /// Describes the change that resulted in `kv`. A `kv` with version 0 is a deletion.
+    /// Builds the JSON form of the change that produced `kv`. A `kv` with version 0 represents a deletion.
     ///
     /// # Errors
+    ///
     /// [`FormError::NotUtf8`].
     pub fn new(kv: &KeyValue, time_ms: Option<u64>, encoding: Encoding) -> Result<Self, FormError> {
         let (Revision(revision), is_put) = (kv.mod_revision.into(), kv.version != 0);

@@ -1,4 +1,5 @@
-//! The type with which `POST /top` and `POST /du` show keys and prefixes, and group keys by their path segments.
+//! `KeyName`: a key or a prefix as the reports of `POST /top` and `POST /du` show it. It also groups keys by path segment for
+//! those reports.
 
 use data_encoding::BASE64;
 use serde::{Deserialize, Serialize};
@@ -6,12 +7,12 @@ use serde::{Deserialize, Serialize};
 /// The most bytes of a key that a report or a log line shows. Kubernetes' longest keys are shorter.
 const NAME_MAX_BYTES: usize = 512;
 
-/// A prefix, or the start of a key. In JSON it is a string, or `{"base64": ...}` if it is not UTF-8.
+/// A prefix, or a key truncated to 512 bytes, for use in a report. In JSON it is a string, or `{"base64": ...}` if it is not UTF-8.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "Written", into = "Written")]
 #[non_exhaustive]
 pub struct KeyName {
-    /// The bytes. A node refuses more than 512.
+    /// The bytes of the prefix or key. A node refuses a name that is longer than 512 bytes.
     pub bytes: Vec<u8>,
 }
 
@@ -32,7 +33,8 @@ impl KeyName {
     /// For example, below `/registry/`, the key `/registry/pods/a` is in the group `/registry/pods/`. Keys without such a
     /// closing slash are all grouped under the prefix itself.
     pub fn group_of<'k>(&'k self, key: &'k [u8]) -> &'k [u8] {
-        // Skip the first byte after the prefix: a slash there opens the segment and does not close it, as in `/registry/`.
+        // Start the search for the closing slash one byte after the prefix. A slash directly after the prefix opens the segment,
+        // like the first slash of `/registry/`.
         let start = self.bytes.len() + 1;
         let rest = key.get(start..key.len().min(NAME_MAX_BYTES)).unwrap_or_default();
         rest.iter().position(|byte| *byte == b'/').map_or(&self.bytes, |slash| &key[..=start + slash])

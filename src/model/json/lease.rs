@@ -5,13 +5,13 @@ use serde::{Deserialize, Serialize};
 use super::{Encoding, FormError, KeyValueForm};
 use crate::{Event, EventType, KeyRange, KeyValue, Revision, signed};
 
-/// `POST /leases`.
+/// The body of `POST /leases`, which grants a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct GrantForm {
     /// Time to live in seconds.
     pub ttl_s: u64,
-    /// Its id; the cluster chooses one if absent.
+    /// The ID for the new lease. If it is absent, the cluster chooses one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease: Option<u64>,
 }
@@ -19,7 +19,7 @@ pub struct GrantForm {
 /// A lease that was granted or renewed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseForm {
-    /// Its id.
+    /// The lease's ID.
     pub lease: u64,
     /// Its time to live in seconds. The full time remains, because the lease was just granted or renewed.
     pub ttl_s: u64,
@@ -28,20 +28,21 @@ pub struct LeaseForm {
 /// A lease with its remaining time and its keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseLeftForm {
-    /// Its id.
+    /// The lease's ID.
     pub lease: u64,
     /// Its full time to live in seconds, as it was when the lease was granted or renewed.
     pub ttl_s: u64,
     /// The seconds that remain until it expires.
     pub left_s: u64,
-    /// The keys that are deleted when it ends, in base64 if the request asks for that.
+    /// The keys attached to the lease, which are deleted when the lease ends. They are in base64 if the request asked for that
+    /// encoding.
     pub keys: Vec<String>,
 }
 
 /// All leases.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeasesForm {
-    /// Their ids.
+    /// The IDs of the leases.
     pub leases: Vec<u64>,
 }
 
@@ -49,10 +50,10 @@ pub struct LeasesForm {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct WatchForm {
-    /// One key.
+    /// Watch only this key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// Every key with this prefix.
+    /// Watch every key with this prefix.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prefix: Option<String>,
     /// The first revision whose changes are sent. If it is absent, the watch starts with the next revision.
@@ -99,9 +100,10 @@ pub enum ChangeForm {
 }
 
 impl WatchForm {
-    /// The keys that are watched.
+    /// Returns the range of keys to watch.
     ///
     /// # Errors
+    ///
     /// If a field is invalid. The error names the field.
     pub fn range(&self) -> Result<KeyRange, FormError> {
         match (self.key.clone(), self.prefix.clone()) {
@@ -117,9 +119,10 @@ impl WatchForm {
 }
 
 impl ChangesForm {
-    /// The changes of one revision.
+    /// Converts the events of one revision to their JSON form.
     ///
     /// # Errors
+    ///
     /// [`FormError::NotUtf8`], unless the encoding is base64.
     pub fn new(revision: Revision, events: &[Event], encoding: Encoding) -> Result<Self, FormError> {
         let changes = events.iter().map(|event| ChangeForm::new(event, encoding));

@@ -42,7 +42,7 @@ pub enum Consistency {
     Stale,
 }
 
-/// One key.
+/// Names the single key that a get or a delete applies to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct GetForm {
@@ -80,9 +80,9 @@ pub struct KeyValueForm {
     pub value: String,
     /// The revision that created the key.
     pub create_revision: u64,
-    /// The revision that last changed it.
+    /// The revision that last changed the key.
     pub mod_revision: u64,
-    /// How often it was written since it was created.
+    /// The number of writes to the key, counting the write that created it.
     pub version: u64,
     /// The lease that the key is attached to; 0 for none.
     pub lease: u64,
@@ -93,11 +93,11 @@ pub struct KeyValueForm {
 pub struct ReadReplyForm {
     /// The newest revision in the state that was read.
     pub revision: u64,
-    /// What was found, in order.
+    /// The keys that were found, with their values, in key order.
     pub kvs: Vec<KeyValueForm>,
     /// Whether the range holds more keys after the last one returned.
     pub more: bool,
-    /// Only for stale reads: how old the answer may be.
+    /// How far out of date the answer may be. Set only for stale reads, which do not contact the leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub staleness: Option<Staleness>,
 }

@@ -17,7 +17,7 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StoredBackupForm {
-    /// Where it is, for the audit log.
+    /// Where the backup is stored. The location is recorded in the audit log.
     pub location: String,
 }
 
@@ -36,8 +36,8 @@ pub struct ChainProgressForm {
 pub struct CatalogForm {
     /// The CRC32C of the encoded catalog.
     pub checksum: u32,
-    /// The protobuf message `BackupCatalog` in base64. It is absent if the client sent the same checksum in its request, and so
-    /// already has this catalog.
+    /// The protobuf message `BackupCatalog` in base64. It is absent if the request carried a checksum equal to `checksum`,
+    /// because the client then already has this catalog.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub catalog: Option<String>,
 }
@@ -65,13 +65,13 @@ pub struct RestoreForm {
     /// Begin a restore, whose data is staged until it is committed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub begin: Option<BeginRestoreForm>,
-    /// Stage a chunk.
+    /// Stage one chunk of the backup's keys and values.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chunk: Option<RestoreChunkForm>,
-    /// Replace the keys by what is staged.
+    /// Replace the store's keys with the staged data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<CommitRestoreForm>,
-    /// Throw away what is staged.
+    /// Abort a restore, and discard the data that it has staged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub abort: Option<AbortRestoreForm>,
     /// Raise the store's revision as a restore would, but keep the store's keys. The name `move_on` is also accepted for this field.
@@ -89,7 +89,7 @@ pub struct RestoreForm {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RestoreCatalogForm {
-    /// The restore.
+    /// The ID of the restore that this step belongs to.
     pub id: RestoreId,
     /// The message `aspen.BackupCatalog`, in base64.
     pub part: String,
@@ -100,13 +100,13 @@ pub struct RestoreCatalogForm {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RestoreMirrorForm {
-    /// The restore that copied the keys. It must have been committed.
+    /// The ID of the restore that copied the source store's keys. That restore must already be committed.
     pub id: RestoreId,
     /// The message `aspen.RestoreMirror`, in base64.
     pub changes: String,
 }
 
-/// The answer to a step.
+/// The reply to one step of a restore.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreReplyForm {
     /// The fields that the reply to every write has.
@@ -118,10 +118,11 @@ pub struct RestoreReplyForm {
     pub report: Option<RestoreReportForm>,
 }
 
-/// What a step did with the revisions, users, roles and clients.
+/// The outcome of a restore step: whether revision numbers were kept, and which users, roles and clients were added or skipped.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreReportForm {
-    /// Whether the store has kept the revision numbers of the store that the data came from, and counts on from them.
+    /// Whether the restored keys kept the revision numbers that they had in the source store. If so, new revisions continue from
+    /// those numbers.
     pub revisions_kept: bool,
     /// Users that were added.
     pub added_users: u64,
@@ -129,13 +130,14 @@ pub struct RestoreReportForm {
     pub added_roles: u64,
     /// Clients that were added.
     pub added_clients: u64,
-    /// Users, roles and clients of the backup that were left out, because they conflict with the store's own.
+    /// The number of users, roles and clients in the backup that were skipped because they conflict with existing ones.
     pub skipped: u64,
     /// The names of the first skipped entries, such as "user root".
     pub skipped_names: Vec<String>,
     /// Authentication is on after the commit.
     pub auth_enabled: bool,
-    /// Whether a `mirror` step had no effect, because a key that it would change has also been changed by a client of this store.
+    /// Whether a `mirror` step (which applies the source store's changes during an import) was skipped because of a conflict. A
+    /// conflict means that a client of this store has also changed one of the step's keys.
     pub changed_in_both: bool,
 }
 
@@ -179,18 +181,18 @@ fn decode<M: Message + Default>(text: String, field: &'static str) -> Result<M, 
 pub struct BeginRestoreForm {
     /// The restore's ID, a random UUID that the client generates.
     pub id: RestoreId,
-    /// The revision that the backup holds.
+    /// The revision at which the backup was taken.
     pub revision: u64,
     /// Whether the restore may replace existing keys.
     #[serde(default)]
     pub replace: bool,
 }
 
-/// A chunk of a backup.
+/// The step that stages one chunk of a backup's keys and values.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RestoreChunkForm {
-    /// The restore.
+    /// The ID of the restore that this step belongs to.
     pub id: RestoreId,
     /// The chunk's number, from 0 on.
     pub number: u64,
@@ -200,15 +202,15 @@ pub struct RestoreChunkForm {
     pub rows: String,
 }
 
-/// The commit of a restore.
+/// The step that commits a restore, which replaces the store's keys with the staged data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CommitRestoreForm {
-    /// The restore.
+    /// The ID of the restore to commit.
     pub id: RestoreId,
-    /// Keys in the backup.
+    /// The total number of keys in the backup.
     pub keys: u64,
-    /// Chunks in the backup.
+    /// The total number of chunks in the backup.
     pub chunks: u64,
     /// CRC32C of the chunks' checksums.
     pub checksum: u32,
@@ -269,8 +271,11 @@ impl RestoreForm {
     }
 }
 
+/// Converts a restore step to its JSON body.
+///
 /// # Panics
-/// If the step was not made by one of [`RestoreStep`]'s constructors, and lacks its kind or its ID.
+///
+/// If the step lacks its kind or a required ID. A step from one of [`RestoreStep`]'s constructors never does.
 impl From<&RestoreStep> for RestoreForm {
     fn from(step: &RestoreStep) -> Self {
         let id = step.restore_id();

@@ -10,24 +10,25 @@ use crate::NodeId;
 /// The duration of a measurement if the request does not specify one.
 const DEFAULT_DURATION_MS: u64 = 2_000;
 
-/// The longest duration of a measurement. It leaves enough of the request's timeout for the measurement to wait for its turn,
-/// and for the members' answers to arrive.
+/// The longest duration of a measurement. The rest of the request's timeout is left for queueing behind other measurements, and
+/// for collecting the members' answers.
 const DURATION_MAX_MS: u64 = 20_000;
 
-/// What to measure.
+/// The body of `POST /top`: which requests to count, and for how long.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct TopForm {
-    /// Only requests for keys with this prefix count. If it is empty, all requests do.
+    /// Only requests for keys with this prefix are counted. If the prefix is empty, all requests are counted.
     pub prefix: KeyName,
-    /// For how long to count.
+    /// How long the measurement lasts, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub duration_ms: Option<u64>,
 }
 
 impl TopForm {
-    /// For how long a node counts: two seconds by default, and twenty at most.
+    /// Returns how long the measurement lasts: the requested duration, limited to between 1 ms and 20 seconds. The default is 2
+    /// seconds.
     pub fn duration(&self) -> Duration {
         Duration::from_millis(self.duration_ms.unwrap_or(DEFAULT_DURATION_MS).clamp(1, DURATION_MAX_MS))
     }
@@ -37,9 +38,9 @@ impl TopForm {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct TopReplyForm {
-    /// For how long the members have counted.
+    /// How long the measurement lasted, in milliseconds.
     pub duration_ms: u64,
-    /// The total load, including that of the rows which the lists leave out.
+    /// The total load, including the rows that are left out of the lists.
     pub total: LoadForm,
     /// The load grouped by address and user. It is empty unless the caller may list users.
     pub clients: Vec<TopRowForm>,
@@ -48,7 +49,7 @@ pub struct TopReplyForm {
     /// The load grouped by connection, user and next path segment. It is empty unless the caller may list
     /// users.
     pub connections: Vec<TopRowForm>,
-    /// The members that have sent no counts.
+    /// The members that did not send their counts, and whose load is therefore missing from this reply.
     pub missing: Vec<NodeId>,
 }
 
@@ -56,27 +57,27 @@ pub struct TopReplyForm {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct TopRowForm {
-    /// The client's IP address, `uid N` for the Unix socket, or `tunnel`.
+    /// Where the client connects from: its IP address, `uid N` if it uses the Unix socket, or `tunnel` if it uses a tunnel.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
-    /// The client's TCP port, in the row of a connection.
+    /// The client's TCP port. It is set only if this row describes a connection.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
-    /// The member that serves the connection. It is set only in the row of a connection.
+    /// The member that serves the connection. It is set only if this row describes a connection.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node_id: Option<NodeId>,
-    /// `user NAME`, `client NAME` or `node token`, if the client has credentials.
+    /// Who the client authenticated as: `user NAME`, `client NAME` or `node token`. Absent if the client sent no credentials.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
-    /// The longest prefix that the keys of these requests share, if they have keys.
+    /// The longest common prefix of the keys in this row's requests. Absent if those requests name no keys.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prefix: Option<KeyName>,
-    /// The counts.
+    /// The requests, errors, bytes and watches that were counted for this row.
     #[serde(flatten)]
     pub load: LoadForm,
 }
 
-/// Counts over a whole measurement.
+/// The numbers of requests, errors, bytes and watches in one measurement. They are totals, not rates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct LoadForm {

@@ -37,13 +37,14 @@ pub struct WriteForm {
     /// Compact the history before a revision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compact: Option<CompactForm>,
-    /// Makes the write safe to send again.
+    /// Identifies the write, so that the cluster applies it only once if the client retries it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session: Option<SessionForm>,
     /// The encoding of keys and values in this request and its reply.
     #[serde(default, skip_serializing_if = "Encoding::is_default")]
     pub encoding: Encoding,
-    /// Apply the write twice. This field exists only in a special build, which the upgrade tests use as the next release.
+    /// Apply the write twice. This field exists only in builds with the `next-version` feature, which play the next release in
+    /// upgrade tests.
     #[cfg(feature = "next-version")]
     #[serde(default, skip_serializing)]
     pub runs_twice: bool,
@@ -143,7 +144,7 @@ pub enum CompareOp {
 pub enum CompareWith {
     /// The value.
     Value,
-    /// The number of writes since creation.
+    /// The key's version: the number of writes to it, counting the write that created it.
     Version,
     /// The revision of creation.
     CreateRevision,
@@ -187,8 +188,8 @@ pub struct SessionForm {
     pub id: Uuid,
     /// The write's number in its session, from 1 on. A retry repeats it.
     pub sequence: u64,
-    /// A revision that the client had seen before it first sent this write. The cluster refuses an unknown session if it may
-    /// have forgotten any session since that revision, because it then cannot tell a new write from a retry.
+    /// A revision that the client saw before it first sent this write. It matters if the cluster does not know the session. If
+    /// the cluster may have forgotten any session since this revision, it refuses the write, because the write could be a retry.
     #[serde(default)]
     pub since: u64,
 }

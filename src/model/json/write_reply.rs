@@ -19,7 +19,8 @@ pub struct WriteReplyForm {
     pub succeeded: bool,
     /// One result for each operation that ran.
     pub results: Vec<OpResultForm>,
-    /// Whether this is the stored reply to an earlier attempt with the same session and sequence.
+    /// Whether the write was a retry that the cluster had already applied. If so, this is the stored reply to the earlier
+    /// attempt with the same session and sequence number.
     pub replayed: bool,
 }
 
@@ -32,20 +33,20 @@ pub enum OpResultForm {
     /// Keys were deleted.
     #[serde(serialize_with = "serialize_delete")]
     Delete {
-        /// How many.
+        /// The number of keys that were deleted.
         deleted: u64,
     },
     /// Keys were read, by `get` or by `range`.
     Range {
-        /// What was found.
+        /// The keys that were found, with their values.
         kvs: Vec<KeyValueForm>,
-        /// Whether the range holds more.
+        /// Whether the range has more keys after the last one in `kvs`.
         more: bool,
     },
 }
 
-/// Adds `"more": false` to the result of a delete. A delete is never partial, but clients of release 0.1.0
-/// require the field.
+/// Serializes the result of a delete with an extra field, `"more": false`. A delete is never partial, but clients of release
+/// 0.1.0 require the field.
 fn serialize_delete<S: Serializer>(deleted: &u64, serializer: S) -> Result<S::Ok, S::Error> {
     let mut fields = serializer.serialize_struct("Delete", 2)?;
     fields.serialize_field("deleted", deleted)?;
