@@ -1,3 +1,3 @@
-//! Lets a node bootstrap a cluster by itself. `entry` has the other ways to bootstrap or join one.
+//! Lets a node bootstrap a single-node cluster automatically. The module `entry` has the other ways to bootstrap or join a cluster.
 
 pub(crate) mod auto;

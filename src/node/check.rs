@@ -1,7 +1,7 @@
-//! `--check-config`: runs the checks that a node runs at startup, and reports the same errors, but has no side effects.
+//! `--check-config`: runs a node's startup checks and reports the same errors as a real start, but has no side effects.
 //!
-//! It must never create, lock or change a file, or open a port, because the node may be running. Corruption of the stored data
-//! is left to `aspen-node verify`.
+//! The check must never create, lock or change a file, or open a port, because the node may be running. It does not look for
+//! corruption in the stored data; `aspen-node verify` does that.
 
 use std::path::Path;
 
@@ -21,10 +21,11 @@ use crate::startup::files::check_files;
 use crate::startup::peers::{apply_peers, book, check_id, listed_id};
 use crate::startup::resources::{read_join_ticket, refuse_missing_metadata};
 
-/// Checks that a node could start with these settings and with the files that they name. Returns a warning for each declared
-/// user and each entry of `peers` that the node would ignore. This function blocks.
+/// Checks that a node could start with these settings and the files that they name. Returns a warning for each configured user
+/// and each `peers` entry that the node would ignore. This function blocks.
 ///
 /// # Errors
+///
 /// The [`NodeError`] with which the start would fail.
 pub fn check_start(config: &Config) -> Result<Vec<String>, NodeError> {
     DataDir::check(&config.data_dir)?;
@@ -39,7 +40,8 @@ pub fn check_start(config: &Config) -> Result<Vec<String>, NodeError> {
     Ok(skipped.chain(ignored.iter().map(ToString::to_string)).collect())
 }
 
-/// Checks the settings against what the data directory holds.
+/// Checks that the settings agree with the data directory's backend, key and stored metadata. Returns the `peers` entries that
+/// the node would ignore.
 fn check_data_dir(config: &Config) -> Result<Vec<IgnoredPeer>, NodeError> {
     let dir = config.data_dir.as_path();
     #[cfg(feature = "hiqlite")]
@@ -62,7 +64,8 @@ fn check_data_dir(config: &Config) -> Result<Vec<IgnoredPeer>, NodeError> {
     }
 }
 
-/// Checks the join ticket, the node ID, the key and the peers against each other, and against the stored metadata.
+/// Checks that the join ticket, node ID, key and peers agree with each other and with the `stored` metadata. Returns the `peers`
+/// entries that the node would ignore.
 fn check_member(
     config: &Config,
     dir: &Path,

@@ -1,15 +1,16 @@
-//! Loads a node's settings from four layers, and validates them once, before anything is opened.
+//! Loads a node's settings, and validates them once, before anything is opened.
 //!
-//! A later layer wins: defaults < `ASPEN_*` environment < TOML file < flags. One table (`keys`) has every key with its default
-//! and its allowed values, and all layers are read and checked against it. An error names the key, the layer that set it, and
-//! what is allowed. Loading must never open a port, create a file, or show a secret: settings hold the paths of secret files,
-//! not their content.
+//! The settings come from four layers. A later layer overrides an earlier one: defaults, `ASPEN_*` environment variables, the
+//! TOML file, flags. The table in `keys` lists every setting with its default and its allowed values, and all layers are read
+//! and checked against that table. An error names the setting, the layer that set it, and the allowed values. Loading must never
+//! open a port, create a file, or show a secret: settings hold the paths of secret files, not their content.
 //!
 //! # Invariants
 //!
-//! A file is at most `CONFIG_FILE_MAX_BYTES` long. In a loaded [`Config`], the shortest election timeout is at least twice the
-//! heartbeat interval, an HTTP address other than loopback requires a token or client certificates, and every number is within
-//! its range in `keys.rs`.
+//! - A configuration file is at most `CONFIG_FILE_MAX_BYTES` long.
+//! - In a loaded [`Config`], the shortest election timeout is at least twice the heartbeat interval.
+//! - An HTTP address other than loopback requires a token or client certificates.
+//! - Every number is within its range in `keys.rs`.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -80,7 +81,7 @@ const CONFIG_FILE_MAX_BYTES: u64 = 1024 * 1024;
 const JOIN_TICKET_CREDENTIAL: &str = "join-ticket";
 const HTTP_TOKEN_CREDENTIAL: &str = "http-token";
 
-/// All settings of a node, checked.
+/// All settings of a node, after validation.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
@@ -95,30 +96,31 @@ pub struct Config {
     pub extra_http_addrs: Vec<ExtraAddr>,
     /// A Unix socket on which the HTTP API listens too.
     pub unix_socket: Option<PathBuf>,
-    /// The permissions of that socket.
+    /// The file mode of `unix_socket`.
     pub unix_socket_mode: Option<SocketMode>,
-    /// The name or number of that socket's group.
+    /// The group that owns `unix_socket`, by name or number.
     pub unix_socket_group: Option<String>,
-    /// The URLs that the member list shows for this node. If the list is empty, one URL is derived from `http_addr`.
+    /// The URLs that etcd's member list advertises to clients for this node. If this is empty, one URL is derived from `http_addr`.
     pub advertise_client_urls: Vec<ClientUrl>,
     /// Additional host names under which the node accepts HTTP requests that carry no token.
     pub allowed_hosts: Vec<AllowedHost>,
-    /// Where probes and metrics are also served, without TLS and without a token.
+    /// An additional address that serves only health probes and metrics, without TLS and without requiring a token.
     #[serde(default, deserialize_with = "listen_addr::optional")]
     pub metrics_addr: Option<SocketAddr>,
     /// The file with the bearer token that HTTP requests must carry. Without it, a systemd credential is used
     /// if there is one.
     pub http_token_file: Option<PathBuf>,
-    /// The certificate of the client port; absent: the port has no TLS.
+    /// The file with the TLS certificate of the client port. If it is absent, the port does not use TLS.
     pub tls_cert: Option<PathBuf>,
-    /// The private key of that certificate.
+    /// The file with the private key for `tls_cert`.
     pub tls_key: Option<PathBuf>,
-    /// The CAs of clients. If it is set, every client must present a certificate.
+    /// The file with the CA certificates that client certificates are verified against. If it is set, every client must present
+    /// a certificate.
     pub client_ca: Option<PathBuf>,
-    /// The UDP address of the iroh endpoint.
+    /// The UDP address of the iroh endpoint, on which the node accepts connections from other nodes and from `aspen connect`.
     #[serde(deserialize_with = "listen_addr::required")]
     pub iroh_addr: SocketAddr,
-    /// The relays in use.
+    /// The relay servers through which other nodes reach this node if there is no direct path.
     pub iroh_relay: Relay,
     /// Which kinds of network paths are used to reach other nodes, such as direct paths or paths through a relay.
     pub iroh_paths: Paths,
@@ -126,7 +128,7 @@ pub struct Config {
     pub iroh_allow: Vec<Network>,
     /// The networks that direct, unrelayed connections to other nodes must not use.
     pub iroh_deny: Vec<Network>,
-    /// Where this node serves a relay.
+    /// If it is set, the node runs a relay server at this address, for nodes and clients that have no direct path to each other.
     #[serde(default, deserialize_with = "listen_addr::optional")]
     pub serve_relay: Option<SocketAddr>,
     /// Whether nodes find each other on the local network by multicast DNS.
@@ -134,17 +136,17 @@ pub struct Config {
     /// The file with the node's secret key. Without it, the key comes from a systemd credential or the data
     /// directory.
     pub secret_key_file: Option<PathBuf>,
-    /// Other nodes.
+    /// The other nodes that this node accepts connections from and knows how to reach.
     pub peers: Vec<PeerSetting>,
     /// The public keys of clients that may use `aspen connect` with this node, in addition to the clients that are registered in
     /// the cluster.
     pub client_keys: Vec<ClientSetting>,
-    /// Whether the node ensures that authentication is on.
+    /// Whether the node turns etcd's authentication on and keeps it on. `false` does not turn it off.
     pub auth_enabled: bool,
-    /// The users that this node creates in the cluster and keeps in line with these settings, by name.
+    /// The users that this node creates in the cluster, keyed by name. The node undoes manual changes to what is declared here.
     #[serde(default)]
     pub users: BTreeMap<String, UserSetting>,
-    /// The roles that this node creates in the cluster and keeps in line with these settings, by name.
+    /// The roles that this node creates in the cluster, keyed by name. The node undoes manual changes to what is declared here.
     #[serde(default)]
     pub roles: BTreeMap<String, RoleSetting>,
     /// How a new node bootstraps or joins its cluster.
@@ -153,7 +155,7 @@ pub struct Config {
     pub initial_cluster: Vec<String>,
     /// The file with the secret that the nodes in `initial_cluster` share. If it is not set, a systemd credential is used.
     pub cluster_secret_file: Option<PathBuf>,
-    /// The file with a ticket to join a cluster with.
+    /// The file with the join ticket, the secret with which a new node joins an existing cluster.
     pub join_ticket_file: Option<PathBuf>,
     /// Whether a node that joins with a ticket stays a learner, instead of being promoted automatically.
     pub learner: bool,
@@ -161,29 +163,30 @@ pub struct Config {
     pub name: Option<String>,
     /// Whether a node that has lost its data rejoins automatically.
     pub healing: Healing,
-    /// The initial backoff, in seconds, for a machine that repeatedly loses its data and rejoins the cluster automatically.
+    /// The initial delay, in seconds, before a machine that keeps losing its data may rejoin the cluster automatically again.
+    /// The delay grows with further repeats.
     pub healing_backoff_s: u64,
-    /// The time for which a downgrade stays possible, in seconds.
+    /// For how many seconds a downgrade to the previous release stays possible after all members are upgraded.
     pub rollback_window_s: u64,
-    /// The cluster version does not rise above this.
+    /// The highest cluster version that this node lets the cluster be raised to.
     pub cluster_version_max: Option<u32>,
     /// This node's priority for leadership. Leadership is transferred to the healthy voter with the highest priority.
     pub leader_priority: u32,
-    /// Where the data is kept.
+    /// Whether the node keeps its data on disk or only in memory.
     pub storage: Storage,
     /// The backend that replicates the data.
     pub control_backend: ControlBackend,
-    /// How logs are written.
+    /// The format of log lines, such as text or JSON.
     pub log_format: LogFormat,
-    /// Which logs are written.
+    /// The filter that selects log messages by level and module, such as `info,aspen_transport=debug`.
     pub log_filter: String,
     /// The kind of network between the nodes, which selects the defaults for the timings in `raft`.
     pub network_profile: NetworkProfile,
-    /// The number of threads that run tasks. If it is not set, it depends on the number of cores.
+    /// The number of threads that run async tasks. The default depends on the number of cores.
     pub threads: Option<u16>,
-    /// Timings of consensus.
+    /// Raft's timings and snapshot thresholds.
     pub raft: RaftConfig,
-    /// Settings of the storage.
+    /// Settings for the page cache, checkpoints, the disk reserve and corruption checks.
     pub storage_options: StorageOptions,
     /// Settings of the key-value store.
     pub kv: KvConfig,
@@ -192,7 +195,8 @@ pub struct Config {
     /// The directory of the unit's systemd credentials. Only `$CREDENTIALS_DIRECTORY` sets it.
     #[serde(skip)]
     pub credentials_dir: Option<PathBuf>,
-    /// A ticket to join a cluster with. Only `--join` sets it, because it is a secret.
+    /// The join ticket, with which a new node joins an existing cluster. It is a secret, so only the `--join` flag sets it,
+    /// never the configuration file or the environment.
     #[serde(skip)]
     pub join: Option<Secret>,
 }
@@ -201,11 +205,11 @@ pub struct Config {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Bootstrap {
-    /// It bootstraps a cluster of its own.
+    /// The node bootstraps a single-node cluster, unless it has peers, a join ticket or `initial_cluster`.
     Auto,
-    /// It waits for `init`, or for a leader that adds it.
+    /// The node never bootstraps by itself. It waits for `aspen init`, or for a leader to add it.
     Manual,
-    /// It bootstraps a cluster with its peers, all of which list each other.
+    /// The node bootstraps a cluster together with the nodes in `peers`. Each of these nodes must list all the others.
     Static,
 }
 
@@ -213,9 +217,9 @@ pub enum Bootstrap {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Healing {
-    /// It rejoins automatically.
+    /// The node rejoins automatically.
     On,
-    /// It waits for an operator.
+    /// The node waits for an operator to act.
     Off,
 }
 
@@ -243,13 +247,13 @@ pub enum ControlBackend {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum NetworkProfile {
-    /// One network: a round trip takes a few milliseconds.
+    /// A local network, where a round trip takes a few milliseconds.
     Lan,
-    /// Several sites, or relays.
+    /// A slower network that spans several sites or goes through relay servers.
     Wan,
 }
 
-/// Timings of consensus.
+/// Raft's timings and snapshot thresholds.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RaftConfig {
@@ -259,24 +263,25 @@ pub struct RaftConfig {
     pub election_timeout_min_ms: u64,
     /// The upper end of the range of election timeouts, which starts at `election_timeout_min_ms`.
     pub election_timeout_max_ms: u64,
-    /// How long the leader waits after the most recent start of any member before it raises the cluster version. If it is set,
+    /// How long the leader delays raising the cluster version, counted from the most recent start of any member. If it is set,
     /// it replaces `rollback_window_s`.
     pub version_raised_after_ms: Option<u64>,
-    /// Applied entries after which a snapshot is made.
+    /// The number of applied log entries that triggers the next snapshot.
     pub snapshot_every_entries: u64,
-    /// Bytes of applied requests after which a snapshot is made.
+    /// The total size of applied requests that triggers the next snapshot.
     pub snapshot_every_bytes: u64,
 }
 
-/// Settings of the storage.
+/// Settings for the page cache, checkpoints, the disk reserve and corruption checks.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StorageOptions {
-    /// The size of the page cache for the state's database. If it is absent, it is proportional to the available memory.
+    /// The page cache size of the database that holds the applied state. The default is proportional to the available memory.
     pub cache_bytes: Option<u64>,
     /// Longest time between two durable checkpoints of the state.
     pub checkpoint_interval_ms: u64,
-    /// Disk space that is kept free of data. If it is absent, it is proportional to the disk.
+    /// The disk space that is reserved for deletes and compaction. If less is free, writes that add data are refused. The
+    /// default is proportional to the disk's size.
     pub disk_reserve_bytes: Option<u64>,
     /// Pause between two scrubs, which check all data on disk for corruption.
     pub scrub_interval_s: u64,
@@ -286,15 +291,15 @@ pub struct StorageOptions {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct KvConfig {
-    /// The number of revisions that are kept. If it is absent, history is limited by age and size.
+    /// The number of revisions that automatic compaction keeps. If it is absent, history is limited by age and size instead.
     pub history_revisions: Option<u64>,
     /// The time for which automatic compaction keeps history. It does not apply if `history_revisions` is set.
     pub history_min_age_s: u64,
-    /// Time without new data after which a restore is aborted.
+    /// How long a restore may go without uploading data before the leader aborts it.
     pub restore_idle_timeout_s: u64,
     /// The most operations in one branch of a transaction, and the most comparisons.
     pub max_txn_ops: usize,
-    /// Longest encoded request.
+    /// The maximum encoded size of a write request.
     pub max_request_bytes: usize,
     /// How the values that this node accepts are compressed.
     pub compression: Compression,
@@ -304,26 +309,27 @@ pub struct KvConfig {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Compression {
-    /// Each value that shrinks becomes one LZ4 block.
+    /// Each value is compressed into one LZ4 block, if that makes it smaller.
     Lz4,
-    /// Values stay as they are.
+    /// Values are stored uncompressed.
     Off,
 }
 
 impl KvConfig {
-    /// The limits of requests.
+    /// Returns the configured limits on a request's size and on a transaction's number of operations.
     pub fn limits(&self) -> RequestLimits {
         RequestLimits { txn_ops_max_count: self.max_txn_ops, request_max_bytes: self.max_request_bytes }
     }
 }
 
-/// What settings are read from.
+/// The inputs to `Config::load`: the command line, the environment, and a validator for the entries of `peers`.
 pub struct Sources<'a> {
     /// The command line.
     pub flags: &'a Flags,
     /// All environment variables. Those that begin with `ASPEN_` are settings.
     pub environment: Vec<(OsString, OsString)>,
-    /// Checks a peer's ticket, and returns the reason if it is invalid.
+    /// Validates one entry of `peers` that is given as a ticket (a string with a node's ID, key and addresses). The error says
+    /// why the ticket is invalid.
     pub validate_peer: fn(&str) -> Result<(), String>,
 }
 
@@ -340,9 +346,10 @@ pub struct Loaded {
 }
 
 impl Config {
-    /// Reads all layers and checks the outcome.
+    /// Loads the settings from the defaults, the environment, the configuration file and the flags, and validates the result.
     ///
     /// # Errors
+    ///
     /// [`ConfigError`], which names the key or the file, the layer that set it, and what is allowed.
     pub fn load(sources: &Sources<'_>) -> Result<Loaded, ConfigError> {
         let environment = layers::environment(&sources.environment)?;
@@ -351,7 +358,7 @@ impl Config {
         Self::from_layers(environment, file, sources)
     }
 
-    /// Like [`Self::load`], with a file that is already read.
+    /// Like [`Self::load`], but takes the environment and the configuration file already parsed.
     fn from_layers(
         environment: layers::Environment,
         file: Option<Layer>,
@@ -382,7 +389,7 @@ impl Config {
         Ok(loaded)
     }
 
-    /// The paths that are set, each with its key.
+    /// Returns each configured path, with the name of the setting that it belongs to.
     fn paths_mut(&mut self) -> impl Iterator<Item = (&'static str, &mut PathBuf)> {
         let paths = [
             ("data_dir", Some(&mut self.data_dir)),
@@ -401,18 +408,18 @@ impl Config {
         paths.into_iter().chain(passwords).filter_map(|(key, path)| Some((key, path?)))
     }
 
-    /// Whether a new node without a join ticket creates a cluster of one.
+    /// Whether a new node with these settings bootstraps a single-node cluster, provided that it has no join ticket.
     pub(crate) fn starts_alone(&self) -> bool {
         self.bootstrap == Bootstrap::Auto && self.peers.is_empty() && self.initial_cluster.is_empty()
     }
 
-    /// Whether the settings list the machines that should be members, through `initial_cluster`, or through `peers` with a
-    /// static bootstrap. Otherwise, the entries of `peers` are only nodes to contact.
+    /// Whether the settings declare which machines should be members. They do if `initial_cluster` is set, or if `bootstrap` is
+    /// `static`, which makes `peers` the member list. Otherwise, `peers` only lists nodes to contact.
     pub(crate) fn declares_members(&self) -> bool {
         self.bootstrap == Bootstrap::Static || !self.initial_cluster.is_empty()
     }
 
-    /// The entries of `peers`.
+    /// Parses the `peers` setting into each peer's ID, key and addresses.
     pub(crate) fn listed_peers(&self) -> Result<Vec<aspen_model::Peer>, ParseTicketError> {
         self.peers.iter().map(PeerSetting::peer).collect()
     }
@@ -422,7 +429,8 @@ impl Config {
         self.healing == Healing::On && self.storage == Storage::Redb
     }
 
-    /// Returns the relays that the node uses. If no relay is configured but the node serves one itself, it uses that one.
+    /// Returns which relay servers the node uses. This is `iroh_relay`, except that a node with no configured relay uses its own
+    /// relay server if it runs one (`serve_relay`).
     pub fn relay(&self) -> Relay {
         match (&self.iroh_relay, self.serve_relay) {
             (Relay::Disabled, Some(addr)) => {
@@ -432,12 +440,13 @@ impl Config {
         }
     }
 
-    /// The networks that are allowed and denied for direct paths.
+    /// Returns the allow list and the deny list of networks for direct, unrelayed connections to other nodes.
     pub fn networks(&self) -> Networks {
         Networks { allow: self.iroh_allow.clone(), deny: self.iroh_deny.clone() }
     }
 
-    /// The host names that the node answers to: the allowed ones, and those that it advertises.
+    /// Returns the configured host names that the node accepts in HTTP requests: the hosts in `advertise_client_urls`, and
+    /// `allowed_hosts`.
     pub fn host_names(&self) -> Vec<AllowedHost> {
         let advertised = self.advertise_client_urls.iter().map(ClientUrl::host);
         advertised.chain(self.allowed_hosts.iter().cloned()).collect()
@@ -455,7 +464,8 @@ impl Config {
         self.join_ticket_path().map(read).transpose()
     }
 
-    /// Returns the path of the join ticket, unless `--join` gives the ticket itself.
+    /// Returns the path of the file with the join ticket: the configured file, or else a systemd credential. Returns `None` if
+    /// there is neither, or if `--join` supplied the ticket directly.
     pub(crate) fn join_ticket_path(&self) -> Option<PathBuf> {
         let path = self.join_ticket_file.clone().or_else(|| self.credential(JOIN_TICKET_CREDENTIAL));
         path.filter(|_| self.join.is_none())
@@ -482,7 +492,8 @@ impl Config {
 }
 
 impl Loaded {
-    /// Returns a warning about ignored environment variables. The settings are still valid.
+    /// Returns one warning that lists the ignored environment variables: unknown `ASPEN_*` ones, and etcd's. Returns `None` if
+    /// there are none. Such variables do not make the settings invalid.
     pub fn warning(&self) -> Option<String> {
         let each = self.unknown_variables.iter().map(|(name, nearest)| match nearest {
             Some(nearest) => format!("{name} (did you mean {nearest}?)"),
@@ -496,26 +507,27 @@ impl Loaded {
             .reduce(|first, next| format!("{first}; {next}"))
     }
 
-    /// The names of the settings whose values are not those of `other`.
+    /// Returns the names of the settings whose values differ between `self` and `other`.
     pub fn differing(&self, other: &Self) -> Vec<&'static str> {
         let value = |loaded: &Self, name: &str| loaded.values.get(name).map(|(value, _)| print::toml(value));
         KEYS.iter().map(|key| key.name).filter(|name| value(self, name) != value(other, name)).collect()
     }
 }
 
-/// A key's value with the layer that set it.
+/// Looks up the effective value of the setting `key`, and the source that set it. Returns `None` if the setting has no value.
 fn set_value(figment: &Figment, key: &Key) -> Option<(Value, Origin)> {
     let value = figment.find_value(key.name).ok()?;
     let metadata = figment.get_metadata(value.tag()).expect("every value comes from a layer");
     Some((value, Layer::origin(metadata, key)))
 }
 
-/// Turns an error of a typed read into one that names key, layer and what is allowed.
+/// Converts figment's deserialization error to a `ConfigError` that names the setting, the source that set it, and the allowed values.
 fn bad_value(figment: &Figment, error: &figment::Error) -> ConfigError {
     let path = error.path.join(".");
     let key = schema::find(&path).or_else(|| schema::find_parent(&path));
     let Some(key) = key else {
-        // A table was given a value of another type. Use the table's first key to find the layer that set it.
+        // The error is not about a single setting, so a table such as `raft` was given a value that is not a table.
+        // `Layer::origin` needs a key to describe the source, so pass it the table's first key.
         let table = error.path.first().cloned().unwrap_or_default();
         let keys = KEYS.iter().find(|key| key.name.starts_with(&format!("{table}.")));
         let key = keys.expect("unknown keys are refused layer by layer, before values are read");

@@ -1,7 +1,7 @@
-//! Creates and locks the data directory, and refuses a directory that holds something else.
+//! Creates and locks the data directory, and refuses a directory that has unrelated files and no Aspen data.
 //!
-//! Two processes must never write to one data directory, and nothing may be written into a directory
-//! that holds something else. The calls here block on the disk for a moment.
+//! Two processes must never write to the same data directory, and a node must never write into a directory that is used for
+//! something else. The functions here block briefly on disk I/O.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Read, Write};
@@ -21,7 +21,7 @@ pub const ENDPOINT_FILE_NAME: &str = "endpoint";
 
 const LOCK_FILE_NAME: &str = "lock";
 
-/// The directory of an embedded Hiqlite node. The name must stay stable.
+/// The subdirectory of the data directory in which an embedded Hiqlite node keeps its data. The name must stay stable.
 pub const HIQLITE_DIR: &str = "hiqlite";
 
 /// The file names that identify a directory as an Aspen data directory. They must stay stable.
@@ -36,7 +36,8 @@ const OWN_NAMES: &[&str] = &[
     "admission.moved",
 ];
 
-/// Names that Aspen or a new file system creates, but that do not prove that a directory is Aspen's.
+/// File names that are ignored when deciding whether a directory is Aspen's or is used for something else. Aspen or a freshly
+/// formatted file system creates them, but they do not prove that the directory holds Aspen data.
 const NEUTRAL_NAMES: &[&str] = &[
     LOCK_FILE_NAME,
     ENDPOINT_FILE_NAME,
@@ -52,7 +53,7 @@ const NEUTRAL_NAMES: &[&str] = &[
     "lost+found",
 ];
 
-/// A data directory that belongs to this process until the process ends.
+/// A data directory that this process has locked. The lock lasts until the process exits, even if this value is dropped.
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
@@ -93,13 +94,13 @@ pub enum DataDirError {
     InUse {
         /// The directory.
         path: PathBuf,
-        /// That process's ID, if it is known.
+        /// The ID of the process that holds the lock, if it is known.
         pid: Option<u32>,
     },
-    /// It cannot be written to.
+    /// The path is on a read-only file system.
     #[error("cannot write to {}: the file system is read-only. Mount it writable, or move data_dir", path.display())]
     ReadOnly {
-        /// What was to be written.
+        /// The path that could not be written.
         path: PathBuf,
     },
     /// The process lacks permission.
@@ -108,13 +109,13 @@ pub enum DataDirError {
         path.display()
     )]
     Denied {
-        /// What was to be used.
+        /// The path to which access was denied.
         path: PathBuf,
     },
     /// The disk is full.
     #[error("cannot write to {}: no space is left. Free disk space, or move data_dir", path.display())]
     Full {
-        /// What was to be written.
+        /// The path that could not be written.
         path: PathBuf,
     },
     /// The command runs as root, and cannot switch to the user who owns the data directory.
@@ -125,12 +126,13 @@ pub enum DataDirError {
     CannotSwitchUser {
         /// The directory.
         path: PathBuf,
-        /// Its owner.
+        /// The user ID of the directory's owner.
         uid: u32,
         /// The cause.
         source: io::Error,
     },
-    /// The directory belongs to root, but other users can create links in it, which root would follow.
+    /// The command runs as root on a directory that root owns, but that other users can write to. This is unsafe, because they
+    /// could plant links there, which root would follow.
     #[error(
         "data_dir {} belongs to root, but other users can write to it. Run `chmod go-w {}`, then check it for files that others created. If its file system has fixed modes, run this command as another user",
         path.display(), aspen_store::suggest::quoted(path)
@@ -148,7 +150,8 @@ pub enum DataDirError {
         /// The path.
         path: PathBuf,
     },
-    /// The directory's node runs in memory, so there is no data to check.
+    /// The node that uses this directory last ran with `storage = "memory"`, so the directory has no data to verify, repair or
+    /// recover.
     #[error(
         "the node that uses {} was last started with storage = \"memory\", so there is nothing to verify, repair or recover: its keys, log and votes are lost when it exits. If it is still running, `aspen backup FILE` saves its keys",
         path.display()
@@ -157,10 +160,10 @@ pub enum DataDirError {
         /// The directory.
         path: PathBuf,
     },
-    /// Anything else.
+    /// Any other I/O error.
     #[error("cannot use {}: {source}", path.display())]
     Io {
-        /// What was to be used.
+        /// The path on which the operation failed.
         path: PathBuf,
         /// The cause.
         source: io::Error,
@@ -191,8 +194,8 @@ impl DataDir {
     pub fn open(path: &Path) -> Result<Self, DataDirError> {
         create(path, |dir| RealDisk.sync_dir(dir))?;
         refuse_foreign(path)?;
-        // The descriptor is leaked, so that the lock lasts until the process exits. Threads may have the log
-        // and the state open until then.
+        // Leak the lock file's descriptor, so that the lock lasts until the process exits. Other threads may keep the log and
+        // the state database open until then.
         let _ = lock(&find(path)?, path)?.into_raw_fd();
         Ok(Self { path: path.to_owned() })
     }
@@ -211,22 +214,24 @@ impl DataDir {
             .map_err(|error| DataDirError::of(path, error.into()))
     }
 
-    /// Its path.
+    /// Returns the directory's path.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Writes the node's ticket for scripts to read. The file is replaced atomically.
+    /// Writes the node's ticket (its ID, key and addresses) to the file `endpoint`, for scripts to read. The file is replaced
+    /// atomically.
     ///
     /// # Errors
-    /// [`DataDirError`], if it cannot be written.
+    ///
+    /// [`DataDirError`], if the file cannot be written.
     pub fn write_endpoint_file(&self, ticket: &str) -> Result<(), DataDirError> {
         write_endpoint_file(&self.path, ticket)
     }
 }
 
-/// Checks that a data directory still exists at its path. If the directory is removed, files that are already open stay
-/// writable, so writes would succeed and then be lost.
+/// Detects that the data directory was removed or replaced while the node runs. The check is needed because files that are
+/// already open stay writable after their removal, so writes would succeed and then be lost.
 #[derive(Clone, Debug)]
 pub(super) struct Presence {
     dir: PathBuf,
@@ -235,14 +240,16 @@ pub(super) struct Presence {
 }
 
 impl Presence {
-    /// Records the identity of a file in the directory. That file must never be replaced while the node runs.
+    /// Records the device and inode of `file_name` in `dir`, which `ensure` later compares against. The node must never replace
+    /// that file while it runs.
     pub(super) fn of(dir: &Path, file_name: &str) -> Result<Self, DataDirError> {
         let file = dir.join(file_name);
         let found = fs::symlink_metadata(&file).map_err(|source| DataDirError::of(&file, source))?;
         Ok(Self { dir: dir.to_owned(), file, id: (found.dev(), found.ino()) })
     }
 
-    /// Fails if the directory is gone. Other errors of the file system prove nothing, and are ignored.
+    /// Fails if the data directory is gone: the recorded file is missing, or a different file has its path. Other I/O errors are
+    /// ignored, because they do not prove that the directory is gone.
     pub(super) fn ensure(&self) -> Result<(), DataDirError> {
         let is_there = match fs::symlink_metadata(&self.file) {
             Ok(found) => (found.dev(), found.ino()) == self.id,
@@ -265,9 +272,9 @@ pub(super) fn write_endpoint_file(dir: &Path, ticket: &str) -> Result<(), DataDi
     written.map_err(|source| DataDirError::of(&path, source))
 }
 
-/// Creates the directory and any missing ancestors. It then calls `sync_dir` on the parent of each directory in the path, so
-/// that a power cut cannot lose a directory with acknowledged writes in it. Every start repeats these syncs until the directory
-/// holds a node's data.
+/// Creates the directory and any missing ancestors, and makes them durable by calling `sync_dir` on the parent of each directory
+/// in the path. Otherwise a power cut could lose the directory, and the acknowledged writes in it. The syncs are repeated at
+/// every start until the directory holds a node's data.
 fn create(path: &Path, sync_dir: impl Fn(&Path) -> io::Result<()>) -> Result<(), DataDirError> {
     let missing = missing_directories(path);
     match fs::metadata(path) {
@@ -291,9 +298,9 @@ fn create(path: &Path, sync_dir: impl Fn(&Path) -> io::Result<()>) -> Result<(),
     for dir in named.into_iter().rev() {
         let parent = disk::parent(dir);
         match sync_dir(parent) {
-            // A failed sync is an error only if this call created `dir`. A directory that already existed is synced only in case
-            // an earlier start created it and was then killed. If this process cannot sync the parent of such a directory,
-            // another user must have created it.
+            // Ignore a failed sync if `dir` existed before this call. An existing directory is synced only as a precaution, in
+            // case an earlier start created it and was killed before syncing. If this process cannot sync its parent, another
+            // user must have created it, so the precaution is not needed.
             Err(source) if missing.contains(&dir) => return Err(DataDirError::of(parent, source)),
             _ => {}
         }
@@ -301,12 +308,13 @@ fn create(path: &Path, sync_dir: impl Fn(&Path) -> io::Result<()>) -> Result<(),
     Ok(())
 }
 
-/// Returns the path itself, followed by each ancestor that it names.
+/// Returns `path` followed by its ancestors, innermost first. For a relative path, only the ancestors that are written in the
+/// path are included.
 fn named_directories(path: &Path) -> impl Iterator<Item = &Path> {
     path.ancestors().take_while(|dir| !dir.as_os_str().is_empty())
 }
 
-/// Returns the directories of a path that do not exist, the path itself first.
+/// Returns `path` and its ancestors, innermost first, up to but excluding the first one that exists.
 fn missing_directories(path: &Path) -> Vec<&Path> {
     named_directories(path).take_while(|dir| matches!(dir.try_exists(), Ok(false))).collect()
 }
@@ -342,14 +350,14 @@ pub(super) fn find(path: &Path) -> Result<File, DataDirError> {
     }
 }
 
-/// Locks the open directory at `path` with a lock file, and writes the process ID into that file. The kernel
-/// releases the lock when the process exits, even if it is killed.
+/// Takes an exclusive lock on the data directory's lock file, and writes this process's ID into the file. `dir` is the open
+/// directory, and `path` is used only in errors. The kernel releases the lock when the process exits, even if it is killed.
 pub(super) fn lock(dir: &File, path: &Path) -> Result<File, DataDirError> {
     let failed = |source| DataDirError::of(&path.join(LOCK_FILE_NAME), source);
     let mut file = open_lock(dir, OFlags::RDWR | OFlags::CREATE).map_err(failed)?;
     file.try_lock().map_err(|error| not_locked(path, &file, error))?;
-    // Overwrite the file in place. If it were truncated first, a full disk might have no space left to write the same number of
-    // bytes again.
+    // Write the process ID over the old content, and truncate only afterwards. Truncating first would free the file's space,
+    // which a full disk might not give back.
     let pid = format!("{}\n", std::process::id());
     match file.write_all(pid.as_bytes()).and_then(|()| file.set_len(pid.len() as u64)) {
         // Ignore a full disk. The lock works without the process ID, which only lets other processes report who holds it.
@@ -358,8 +366,8 @@ pub(super) fn lock(dir: &File, path: &Path) -> Result<File, DataDirError> {
     }
 }
 
-/// Like [`lock`], but creates and writes no file. Returns `None` if there is no lock file, as in a copy of a data directory on
-/// which no node has run.
+/// Like [`lock`], but takes a shared lock, and neither creates nor writes the lock file. Returns `None` if there is no lock
+/// file, as in a copied data directory on which no node has run.
 pub(super) fn lock_if_there(dir: &File, path: &Path) -> Result<Option<File>, DataDirError> {
     match open_lock(dir, OFlags::RDONLY) {
         // Take a shared lock, because the file is open read-only, and NFS grants an exclusive lock only on a file that is open
@@ -373,7 +381,8 @@ pub(super) fn lock_if_there(dir: &File, path: &Path) -> Result<Option<File>, Dat
     }
 }
 
-/// Opens the lock file. It refuses a link, because the link's target would be overwritten.
+/// Opens the lock file, which must be a regular file. A symbolic link is refused, because writing the process ID would overwrite
+/// the link's target.
 fn open_lock(dir: &File, access: OFlags) -> io::Result<File> {
     let strange = || io::Error::other("it is not a regular file. Remove it");
     let is_linked = || {
@@ -385,8 +394,8 @@ fn open_lock(dir: &File, access: OFlags) -> io::Result<File> {
     let file = match rustix::fs::openat(dir, LOCK_FILE_NAME, flags, Mode::RUSR | Mode::WUSR) {
         Ok(file) => File::from(file),
         Err(Errno::LOOP) => return Err(strange()),
-        // Report a hard link specially. The usual error advises changing the owner, which here would hand another user's file to
-        // the node's user.
+        // Use a separate error if the inaccessible file is a hard link. The usual "permission denied" error advises changing the
+        // owner, which would give another user's file to the node's user.
         Err(Errno::ACCESS) if is_linked() => {
             return Err(io::Error::other("it is a hard link to a file of another user. Remove it"));
         }
@@ -403,7 +412,7 @@ fn not_locked(dir: &Path, file: &File, error: TryLockError) -> DataDirError {
 }
 
 fn read_pid(file: &File) -> Option<u32> {
-    /// Digits of the largest process id, and a line feed.
+    /// The maximum length of the lock file's content: the digits of the largest process ID, plus a line feed.
     const PID_MAX_BYTES: u64 = 11;
     let mut text = String::new();
     file.take(PID_MAX_BYTES).read_to_string(&mut text).ok()?;

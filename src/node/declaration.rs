@@ -9,14 +9,15 @@ use aspen_store::metadata::Metadata;
 pub(crate) use self::initial_cluster::InitialCluster;
 use crate::config::{Config, ConfigError, Healing};
 
-/// The suffix of a host with the default UDP port. Machine names leave it out.
+/// The default UDP port as a host suffix. It is stripped when a machine name is derived from a host and port.
 const DEFAULT_PORT: &str = ":4601";
 
-/// The settings in force, with their lists parsed. A reload replaces them.
+/// The node's current settings, with the member lists `peers` and `initial_cluster` already parsed. A configuration reload
+/// replaces the whole value.
 #[derive(Clone)]
 pub(crate) struct MemberSettings {
     pub config: Config,
-    /// One for each entry of `config.peers`.
+    /// The parsed entries of `config.peers`, in the same order.
     pub peers: Vec<Peer>,
     pub names: Option<InitialCluster>,
     host_name: String,
@@ -28,7 +29,8 @@ impl MemberSettings {
         Ok(Self { config: config.clone(), peers, names: InitialCluster::of(config)?, host_name: host_name() })
     }
 
-    /// Puts these settings into this node's reports to the leader.
+    /// Updates the `Declaration` that this node reports to the leader. It carries the machine's name, the configured member
+    /// list, and the settings for healing and downgrades.
     pub fn declare(&self, metadata: &Metadata, replica: &Replica) {
         let config = &self.config;
         let list = self.list(metadata);
@@ -41,8 +43,8 @@ impl MemberSettings {
                 forbids_healing: config.healing == Healing::Off,
                 healing_backoff_s: config.healing_backoff_s,
                 lost: std::mem::take(&mut own.lost),
-                // If this node's settings have users, report that at once, before the node has compared them with the cluster's
-                // users. Otherwise, other nodes could replace the passwords that this node declares in the meantime.
+                // If this node's settings declare users, report that immediately, even before the node has compared them with
+                // the cluster's users. Until that report, other nodes could overwrite the passwords that this node declares.
                 users: own.users.take().or_else(|| (!config.users.is_empty()).then(Default::default)),
                 rollback: Some(RollbackTerms {
                     window_s: config.rollback_window_s,
@@ -79,8 +81,9 @@ impl MemberSettings {
             list.iter().find(|listed| listed.public_key == Some(key)).and_then(|listed| listed.name.clone());
         self.config.name.clone().or(declared).unwrap_or_else(|| {
             let host = self.host_name.clone();
-            // Add the port to the name, to distinguish several nodes on one host. The default port is left out below, except
-            // after a numeric host name, which would otherwise look like a node ID.
+            // Append the port, so that several nodes on one host get different names. If the port is 0, append the start of the
+            // key instead. The default port is dropped again below, unless the host name is numeric and would look like a node
+            // ID without it.
             let name = match self.config.iroh_addr.port() {
                 0 => format!("{host}:{}", key.short()),
                 port => format!("{host}:{port}"),

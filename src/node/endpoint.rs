@@ -1,4 +1,5 @@
-//! Builds the configuration of the peer port and of the relay's port from the node's settings.
+//! Builds the configuration of the node's iroh endpoint, which other nodes connect to, and opens the listener for the node's
+//! relay server.
 
 use std::net::SocketAddr;
 
@@ -13,8 +14,8 @@ use crate::config::{Config, NetworkProfile};
 use crate::error::NodeError;
 use crate::identity::Identity;
 
-/// Returns the settings by which this node reaches other nodes: its bind address, its relays and the allowed kinds of paths. If
-/// there is a join ticket, they include a pass for relays that is derived from it.
+/// Returns how this node's endpoint reaches other nodes: its bind address, its relay servers, and whether paths may be direct.
+/// With a join ticket, the result also has a `RelayPass`, which proves to a relay that this node holds the ticket.
 pub(crate) fn reach(config: &Config, identity: &Identity, ticket: Option<&JoinTicket>) -> Reach {
     let pass = ticket.map(|ticket| RelayPass::of(ticket, &identity.public_key()));
     Reach { bind_addr: config.iroh_addr, relay: config.relay(), paths: config.iroh_paths, pass }

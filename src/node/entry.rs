@@ -1,7 +1,9 @@
-//! Drives the state machine of [`aspen_membership::entry`], which decides how this machine joins its cluster and remains a member.
+//! The driver for the state machine in [`aspen_membership::entry`], which decides how this machine joins its cluster and remains
+//! a member.
 //!
-//! The driver keeps the secrets of join tickets, and carries out the state machine's actions, both before Raft runs (`starting`)
-//! and afterwards (`running`). It must never make a decision itself, because the simulation tests run only the state machine.
+//! The driver carries out the state machine's actions, both before Raft starts (`starting`) and while it runs (`running`). It
+//! also holds the secrets of join tickets on the state machine's behalf. The driver must never make a decision itself, because
+//! the simulation tests run only the state machine.
 
 mod calls;
 pub(crate) mod poll;
@@ -34,11 +36,12 @@ use crate::config::{Bootstrap, Config, Storage};
 use crate::declaration::MemberSettings;
 use crate::error::NodeError;
 
-/// The reason given for a restart that the state machine requests. It does so after the node has stored a new ID, or has
-/// recorded that its data no longer counts as diverged from the cluster's.
+/// The reason that is reported when the state machine requests a restart. That happens in two cases: the node has stored a new
+/// node ID, or has recorded that its data no longer diverges from the cluster's.
 const ADMITTED: &str = "its cluster has admitted this machine";
 
-/// The server, if any, that answers nodes which find this one through `initial_cluster`.
+/// A channel that holds the current `NameServer`, if any. That server answers other nodes that call this one by its host name in
+/// `initial_cluster`.
 type NameServers = watch::Sender<Option<Arc<NameServer>>>;
 
 struct Driver<'a> {
@@ -46,9 +49,11 @@ struct Driver<'a> {
     key: PublicKey,
     settings: watch::Receiver<MemberSettings>,
     secrets: Mutex<BTreeMap<Secret, JoinSecret>>,
-    /// The DNS lookup state of each host name, kept between calls. A call removes a name's entry while it uses it.
+    /// The DNS lookup state for each host name, kept from one lookup to the next. A lookup takes its entry out of the map while
+    /// it runs, and puts it back afterwards.
     lookups: Mutex<BTreeMap<HostName, PolledName>>,
-    /// The random number (incarnation) that will identify the next data directory that this machine creates.
+    /// A random number to use as the incarnation of the next data directory that this machine creates. An incarnation identifies
+    /// one data directory.
     fresh: u64,
 }
 
@@ -65,8 +70,8 @@ impl<'a> Driver<'a> {
         Self { node, key, settings, secrets, lookups: Mutex::default(), fresh }
     }
 
-    /// Runs the state machine, starting with `event`, until it tells the node to open its metadata or to start. Returns the join
-    /// ticket with which to start, if there is one.
+    /// Runs the state machine, beginning with `event`, and carries out its actions. Returns `None` on `Action::Open` (open the
+    /// node's metadata). On `Action::Start` (start the node), returns the join ticket to start with, if there is one.
     async fn run(&self, mut event: Event) -> Result<Option<JoinTicket>, NodeError> {
         let mut entry = Entry::new(self.settings(), self.fresh);
         let began = Instant::now();
@@ -199,7 +204,8 @@ impl<'a> Driver<'a> {
             .clone()
     }
 
-    /// Stores a ticket's secret in the driver, and returns the ticket without it for the state machine.
+    /// Converts a join ticket to the state machine's `Ticket`, which holds only `name` in place of the secret. The driver keeps
+    /// the real secret under `name`.
     fn conceal(&self, name: Secret, ticket: Option<JoinTicket>) -> Option<Ticket> {
         let ticket = ticket?;
         self.keep(name, ticket.secret.clone());
@@ -217,7 +223,7 @@ impl MemberSettings {
     }
 }
 
-/// Returns the state machine's settings, with `peers` left empty.
+/// Builds the state machine's `Settings` from `config`. `peers` is left empty, for the caller to fill in if needed.
 fn settings_of(config: &Config, key: PublicKey) -> Settings {
     Settings {
         key,
@@ -233,15 +239,15 @@ fn settings_of(config: &Config, key: PublicKey) -> Settings {
     }
 }
 
-/// Whether this member's `key` differs from the key in its data directory and is listed in `peers`, so that the member may ask
-/// for a new ID. See [`entry::has_new_key`].
+/// Whether this member has been given a new key, and may therefore ask for a new node ID. For that, `key` must differ from the
+/// key in the `stored` metadata, and must be listed in `peers`. See [`entry::has_new_key`].
 pub(crate) fn has_new_key(config: &Config, stored: &Metadata, key: PublicKey) -> bool {
     let settings = Settings { peers: config.listed_peers().unwrap_or_default(), ..settings_of(config, key) };
     entry::has_new_key(&settings, &facts::directory(stored))
 }
 
-/// Chooses the join ticket for a data directory that already has an ID: the stored ticket with which it got that ID, or the
-/// `given` one. See [`entry::ticket_of`].
+/// Chooses which join ticket to use if the data directory already has a node ID. The candidates are the `given` ticket, and the
+/// stored ticket with which the node obtained its ID. See [`entry::ticket_of`].
 pub(crate) fn ticket_of(
     config: &Config,
     metadata: &Metadata,
@@ -258,7 +264,8 @@ pub(crate) fn ticket_of(
     Ok(chosen.and_then(|ticket| if ticket.secret == Secret::Stored { stored } else { given }))
 }
 
-/// Returns the stored ticket with which the cluster assigned this directory its node ID.
+/// Returns the stored join ticket with which this node obtained its ID from the cluster. Returns `None` if no ticket is stored,
+/// or if the cluster did not assign the ID.
 fn stored_ticket(metadata: &Metadata) -> Result<Option<JoinTicket>, NodeError> {
     let stored = metadata.roster().ticket.filter(|_| metadata.id_was_assigned());
     Ok(stored.map(|text| text.parse()).transpose()?)
@@ -268,8 +275,8 @@ fn without_secret(ticket: &JoinTicket, secret: Secret) -> Ticket {
     Ticket { cluster_id: ticket.cluster_id, members: ticket.members.clone(), secret }
 }
 
-/// If the cluster has assigned this machine a new node ID that is so far only recorded in a file, switches the data directory
-/// over to that ID. The directory must be locked. This function blocks.
+/// Completes a pending change of node ID, if there is one. A new ID from the cluster is first recorded in an admission file, and
+/// this function then switches the data directory over to that ID. The directory must be locked. This function blocks.
 pub(crate) fn carry_out_admission(dir: &Path, key: PublicKey) -> Result<(), NodeError> {
     let own_cluster = || Metadata::read_only(dir).ok()??.cluster_id();
     let text = |Ticket { cluster_id, mut members, secret }: Ticket<JoinSecret>| {
@@ -280,8 +287,9 @@ pub(crate) fn carry_out_admission(dir: &Path, key: PublicKey) -> Result<(), Node
     Ok(stored_admission::carry_out(&disk, dir, key, own_cluster, text)?)
 }
 
-/// Runs `change`, which writes or removes the marker files that flag a data directory as diverged or as a copy. A failure is
-/// only logged, because the leader's next answer causes the same change again.
+/// Runs `change` on a blocking thread, to write or remove the data directory's marker files. A marker records that the directory
+/// has diverged from the cluster, or is a copy of another node's. A failure is only logged, because the leader's next answer
+/// triggers the same change again.
 async fn change_markers(change: impl FnOnce() -> std::io::Result<()> + Send + 'static) {
     if let Err(error) = blocking(change).await {
         tracing::warn!("{error}");

@@ -36,7 +36,7 @@ pub enum NodeError {
     /// The data directory cannot be used.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
-    /// The setting `storage` conflicts with how the node ran before.
+    /// The `storage` setting (disk or memory) conflicts with how this node stored its data in earlier runs.
     #[error(transparent)]
     Medium(#[from] MediumError),
     /// The data of an earlier release cannot be migrated.
@@ -51,7 +51,7 @@ pub enum NodeError {
     /// The file of the join ticket cannot be read.
     #[error("join_ticket_file cannot be used: {0}")]
     JoinTicketFile(#[source] SecretFileError),
-    /// The text in that file is not a valid join ticket.
+    /// The file named by `join_ticket_file` does not contain a valid join ticket.
     #[error("the join ticket in join_ticket_file {} cannot be used: {source}", path.display())]
     JoinTicketText {
         /// The file.
@@ -65,7 +65,7 @@ pub enum NodeError {
     /// The node could not join or bootstrap its cluster.
     #[error(transparent)]
     Entry(Failure),
-    /// iroh closed the endpoint.
+    /// iroh closed the endpoint for connections between nodes while this node was waiting for its cluster.
     #[error(
         "the peer port closed while the node waited for its cluster. Check that the machine still has the address in iroh_addr"
     )]
@@ -76,7 +76,7 @@ pub enum NodeError {
     /// A peer's ticket in the configuration is invalid.
     #[error("invalid peer in the configuration: {0}")]
     Ticket(#[from] ParseTicketError),
-    /// A configured peer contradicts the address book.
+    /// An entry of `peers` conflicts with the address book, which holds the IDs and keys of the nodes that this node already knows.
     #[error("invalid peer in the configuration: {0}")]
     Declare(#[from] DeclareError),
     /// A new node has no `node_id`, and cannot take its ID from `peers`, because no entry there has its key.
@@ -93,9 +93,9 @@ pub enum NodeError {
     /// The HTTP token is invalid.
     #[error("invalid HTTP token in http_token_file {}: {source}", path.display())]
     Token {
-        /// Its file.
+        /// The file that holds the token.
         path: PathBuf,
-        /// What is wrong with it.
+        /// Why the token is invalid.
         source: HttpTokenError,
     },
     /// The node cannot listen on the HTTP address.
@@ -108,7 +108,7 @@ pub enum NodeError {
         /// The error of the system.
         source: std::io::Error,
     },
-    /// The node cannot listen on a further address for clients.
+    /// The node cannot listen on one of the addresses in `extra_http_addrs`.
     #[error("cannot listen on the HTTP address {addr}: {source}; {}", bind_advice(addr, source.kind(), "--extra-http-addrs"))]
     ExtraHttp {
         /// The address.
@@ -119,7 +119,7 @@ pub enum NodeError {
     /// The node cannot listen on the Unix socket for clients.
     #[error("cannot listen on the Unix socket {}: {source}", path.display())]
     UnixSocket {
-        /// Its path.
+        /// The socket's path.
         path: PathBuf,
         /// The cause.
         source: aspen_access::unix_socket::SocketError,
@@ -134,7 +134,7 @@ pub enum NodeError {
         /// The error of the system.
         source: std::io::Error,
     },
-    /// The node cannot listen on the address of the relay.
+    /// The node cannot listen on the address of its relay server (`serve_relay`).
     #[error(
         "cannot listen on the relay address {addr}: {source}; {}", bind_advice(addr, source.kind(), "--serve-relay")
     )]
@@ -144,17 +144,17 @@ pub enum NodeError {
         /// The error of the system.
         source: std::io::Error,
     },
-    /// The node cannot bind the iroh address.
+    /// The node cannot bind `iroh_addr`, its UDP address for connections between nodes.
     #[error(transparent)]
     Bind(#[from] BindError),
-    /// `initial_cluster` is set, but the data directory already has a node ID from an earlier start without that setting, and
-    /// belongs to no cluster.
+    /// `initial_cluster` is set, but an earlier start without that setting has already stored a node ID in the data directory.
+    /// That node never became part of a cluster.
     #[error("the data directory {} has a node ID from a start without initial_cluster, but belongs to no cluster and holds no data. Empty it, and start the node again", dir.display())]
     UnusedId {
         /// The data directory.
         dir: PathBuf,
     },
-    /// The metadata, which names the directory's node and cluster, is missing.
+    /// The data directory has a log or a state, but no metadata file to say which node and cluster they belong to.
     #[error(
         "{} is missing, although this directory holds {holds}, so it is unknown which node the data belongs to. {}",
         path.display(), what_to_do(disk::parent(path))
@@ -165,7 +165,7 @@ pub enum NodeError {
         /// What the directory still holds: the log or the state.
         holds: &'static str,
     },
-    /// A recovery was interrupted.
+    /// A run of `aspen-node recover` was interrupted, and must be completed before the node can start.
     #[error(
         "a recovery of this node was interrupted, so it cannot start. Run `{} --yes` to complete the recovery",
         offline_command("recover", dir)
@@ -174,14 +174,15 @@ pub enum NodeError {
         /// The data directory.
         dir: PathBuf,
     },
-    /// The log is gone, and with it the votes that this node gave.
+    /// The node belongs to a cluster, but its Raft log is missing. The log also held the node's votes, so the node must not vote
+    /// again.
     #[error(
         "{path} is missing, although this directory belongs to a cluster. Without its log and votes the node must not vote again. Run `aspen member remove {node_id}` and `aspen ticket new` on another member, move the directory aside, and start the node with `--join TICKET` and without node_id"
     )]
     LogMissing {
-        /// The file.
+        /// The path of the missing log.
         path: PathBuf,
-        /// The node.
+        /// This node's ID.
         node_id: NodeId,
     },
     /// The log cannot be opened.
@@ -198,7 +199,7 @@ pub enum NodeError {
         /// What is wrong.
         source: StorageError,
     },
-    /// The state was copied from another cluster.
+    /// The state database in the data directory belongs to another cluster.
     #[error(
         "the state in {} belongs to another cluster. Put this node's own state.redb back, or run `{}` to rebuild it from the log",
         dir.display(), offline_command("repair", dir)
@@ -207,7 +208,7 @@ pub enum NodeError {
         /// The data directory.
         dir: PathBuf,
     },
-    /// The state lacks entries that the log has already purged.
+    /// The state database is too far behind the Raft log to catch up: entries that it has not applied are already purged from the log.
     #[error(
         "the state in {} {}, but the log is purged up to entry {purged}: state.redb was lost or replaced. Run `{}`, which rebuilds it if a snapshot covers the purged entries",
         dir.display(), applied.map_or("is empty".to_owned(), |applied| format!("ends at entry {applied}")),
@@ -218,10 +219,10 @@ pub enum NodeError {
         dir: PathBuf,
         /// The index of the last entry that the state has applied, if any.
         applied: Option<u64>,
-        /// The last entry that the log has purged.
+        /// The index of the last entry that was purged from the log.
         purged: u64,
     },
-    /// The state has a cluster version that this build does not support.
+    /// The stored state is at a cluster version that this build does not support.
     #[error("{0}")]
     NotSupported(StateError),
     /// Raft cannot start.
@@ -235,7 +236,7 @@ pub enum NodeError {
         /// Raft's error.
         source: RaftStartError,
     },
-    /// The supervision tree cannot start.
+    /// The actors that supervise the node's background tasks cannot be started.
     #[error("cannot start the node's background tasks: {0}")]
     Spawn(#[from] ractor::SpawnErr),
     /// A single-node cluster could not be bootstrapped.
@@ -251,7 +252,7 @@ pub enum NodeError {
         dir: PathBuf,
         /// The file or directory that was found.
         holds: &'static str,
-        /// The backend that it belongs to.
+        /// The backend that the found data belongs to.
         backend: &'static str,
     },
     /// The backend `hiqlite` cannot use its settings or its directory.
@@ -260,7 +261,7 @@ pub enum NodeError {
     /// A setting, or a secret file that it names, cannot be used.
     #[error(transparent)]
     Config(#[from] crate::config::ConfigError),
-    /// The node was asked to stop.
+    /// The node was asked to stop before its startup had finished.
     #[error("the node was stopped while it waited for its cluster")]
     Stopped,
     /// The node found corruption while it ran.
@@ -269,8 +270,9 @@ pub enum NodeError {
     /// The process must restart by executing its binary again. The text gives the reason.
     #[error("{0}, so it must start again")]
     Restart(&'static str),
-    /// The node failed in a way that corruption could explain. The process must execute its binary again, and then examine the
-    /// data directory. The text describes the failure, and is passed on as [`crate::ProcessContext::failure`].
+    /// The node failed in a way that corrupt data could explain. The process must restart by executing its binary again, and
+    /// then check the data directory for corruption. The text describes the failure, and reaches the restarted process as
+    /// [`crate::ProcessContext::failure`].
     #[error("{0}")]
     Examine(String),
     /// A supervised task failed while the node ran.
@@ -296,8 +298,9 @@ impl NodeError {
         }
     }
 
-    /// Whether this error may be caused by corrupt or missing files in `dir`, so that automatic healing should be tried. It is
-    /// false for data of another cluster or of release 0.1.0, which is never healed.
+    /// Whether corrupt or missing files in `dir` may have caused this error, in which case the node should try to heal
+    /// automatically. It is false if the data belongs to another cluster or comes from release 0.1.0, because such data is never
+    /// healed.
     pub(super) fn may_be_corruption(&self, dir: &Path) -> bool {
         match self {
             Self::Metadata(error) => {
@@ -307,8 +310,8 @@ impl NodeError {
                 )
             }
             Self::Log(OpenLogError::Disk(found)) => found.is_corruption(),
-            // The migration reads the metadata first, so its error can also mean corrupt metadata. If `raft.redb` exists, the
-            // data is from release 0.1.0, and is not healed.
+            // A migration error can also mean corrupt metadata, because the migration reads the metadata first. But if
+            // `raft.redb` exists, the data is from release 0.1.0, which is never healed.
             Self::Migration(_) => !dir.join("raft.redb").exists(),
             Self::MetadataMissing { .. }
             | Self::LogMissing { .. }

@@ -1,7 +1,7 @@
-//! The fuzz targets: every decoder of external bytes, with the properties that must hold for any input.
+//! The fuzz targets. They cover every decoder of external bytes, and check properties that must hold for any input.
 //!
-//! A target is a function that panics if a property does not hold. `fuzz/` feeds it generated input, and the
-//! tests feed it the files in `fuzz/corpus`. No node is built with this module.
+//! A target is a function that panics if a property does not hold. `fuzz/` feeds it generated input, and the tests feed it the
+//! files in `fuzz/corpus`. This module is compiled only for tests and fuzzing.
 
 use aspen_backup::export;
 use aspen_store::fuzz::{Seeds, changes, chunks, values};
@@ -15,17 +15,17 @@ const BYTES_PER_INPUT_BYTE: u64 = 512;
 /// Memory that a target may hold whatever its input, for buffers and for an empty store.
 const FIXED_BYTES: u64 = 256 * 1024;
 
-/// The input-independent memory allowance for a target that reads a file in chunks. It is larger, because such a target
-/// allocates the length that a chunk declares.
+/// Replaces `FIXED_BYTES` as the base memory allowance of a fuzz target that reads a file in chunks. It is larger, because such
+/// a target allocates as many bytes as a chunk claims to have.
 const FILE_FIXED_BYTES: u64 = 8 * 1024 * 1024;
 
-/// One decoder, or all decoders of one protocol.
+/// A fuzz target, which tests one decoder or all decoders of one protocol.
 pub struct Target {
     /// The target's name, which is also the name of its file in `fuzz/fuzz_targets` and of its directory in `fuzz/corpus`.
     pub name: &'static str,
     /// Runs the target, and returns whether the decoder accepted the input.
     pub feed: fn(&[u8]) -> bool,
-    /// Named, valid encodings from which the fuzzer starts. The decoder must accept them.
+    /// Returns the seed inputs from which the fuzzer starts, each with a name. They are valid, so the decoder must accept them.
     pub seeds: fn() -> Vec<(&'static str, Vec<u8>)>,
     fixed_bytes: u64,
     bytes_per_input_byte: u64,
@@ -48,7 +48,8 @@ impl Target {
         Self { fixed_bytes: FIXED_BYTES / 4, bytes_per_input_byte: 32, ..self }
     }
 
-    /// Runs the target, and checks this thread's peak memory against the input's length.
+    /// Runs the target on `input`, and returns whether the decoder accepted it. Panics if this thread's peak memory exceeds the
+    /// target's allowance for an input of that length.
     fn check(&self, input: &[u8]) -> bool {
         let max_bytes = self.fixed_bytes + self.bytes_per_input_byte * input.len() as u64;
         let mut is_taken = false;
@@ -95,10 +96,11 @@ pub const TARGETS: &[Target] = &[
         .of_file(),
 ];
 
-/// Feeds the target of this name.
+/// Runs the fuzz target called `name` on `input`.
 ///
 /// # Panics
-/// If a property does not hold, or if there is no such target.
+///
+/// If one of the target's checks fails, or if there is no such target.
 pub fn feed(name: &str, input: &[u8]) {
     let target = TARGETS.iter().find(|target| target.name == name).expect("the target is in the table");
     target.check(input);

@@ -1,6 +1,8 @@
-//! Runs a node on the backend `hiqlite`. It has the same HTTP API, but uses neither iroh nor Aspen's Raft.
+//! Runs a node that uses Hiqlite, a replicated SQLite database, as its backend. The node serves the usual HTTP API, but uses
+//! neither iroh nor Aspen's Raft.
 //!
 //! # Invariants
+//!
 //! Hiqlite runs in tasks of its own. If it fails permanently, the node exits with the reason.
 
 use std::path::Path;
@@ -48,22 +50,22 @@ const WAL_BYTES: u32 = 8 * 1024 * 1024;
 /// Applied entries after which Hiqlite makes a snapshot.
 const SNAPSHOT_EVERY_ENTRIES: u64 = 10_000;
 
-/// Heartbeat interval of embedded nodes. Hiqlite expects the answer to an append within one interval, however
-/// large the append is.
+/// The Raft heartbeat interval of a Hiqlite node that is embedded in this process. It is also Hiqlite's timeout for an append
+/// request, however large the request is.
 const HEARTBEAT_INTERVAL_MS: u64 = 500;
 
-/// The minimum and maximum election timeout of embedded nodes on a local network. A follower first waits for the maximum, and
-/// then for its own timeout from this range, so three heartbeats may be lost without an election.
+/// The minimum and maximum election timeout of an embedded Hiqlite node on a local network. Before a follower starts an
+/// election, it waits for the maximum plus its own timeout from this range. So three heartbeats may be lost without an election.
 const ELECTION_LAN_TIMEOUT_MS: (u64, u64) = (600, 1_200);
 
 /// The minimum and maximum election timeout of embedded nodes at different sites. These are Hiqlite's defaults.
 const ELECTION_WAN_TIMEOUT_MS: (u64, u64) = (1_500, 3_000);
 
-/// Pause between two refreshes of the view of the cluster.
+/// The interval at which this process refreshes its cached status of the Hiqlite cluster.
 const POLL_INTERVAL_MS: u64 = 500;
 
-/// Time for an embedded node to stop. Hiqlite waits ten seconds on purpose, so that clients turn to other
-/// nodes.
+/// The timeout for shutting down an embedded Hiqlite node. It is long because Hiqlite deliberately waits ten seconds during
+/// shutdown, so that clients switch to other nodes.
 const SHUTDOWN_TIMEOUT_MS: u64 = 21_000;
 
 const _: () = assert!(limits::REQUEST_MAX_BYTES * 2 < WAL_BYTES as usize);
@@ -73,11 +75,12 @@ const _: () = assert!(ELECTION_LAN_TIMEOUT_MS.0 < ELECTION_LAN_TIMEOUT_MS.1);
 const _: () = assert!(ELECTION_LAN_TIMEOUT_MS.1 < ELECTION_WAN_TIMEOUT_MS.0);
 const _: () = assert!(ELECTION_WAN_TIMEOUT_MS.1 <= QUORUM_LOST_AFTER_MS);
 
-/// A node ID that no real node has. A node that waits to be added lists its own address a second time under this ID, which keeps
-/// Hiqlite's join loop from spinning. See [`node_config`].
+/// A placeholder node ID that no real node has. While a node waits to be added to a cluster, its Hiqlite configuration lists its
+/// own address a second time under this ID. Without a second entry, Hiqlite's join loop would spin. See [`node_config`].
 const ECHO_ID: u64 = u64::MAX;
 
-/// The text that the API returns in place of a ticket if this process is only a client of a Hiqlite cluster.
+/// The text that the API returns as this node's ticket if the process is only a client of a Hiqlite cluster. A real ticket holds
+/// the ID and addresses needed to add a node as a member.
 const CLIENT_TICKET: &str = "this process is a client of a Hiqlite cluster and cannot be added as a member";
 
 /// Runs a node on Hiqlite until `stop` is asked for or a task fails permanently.
@@ -151,7 +154,7 @@ pub(super) async fn run(
         peers: Arc::new(Tickets { own: ticket }),
         load: metrics.load().clone(),
         render_metrics: Arc::new(move || metrics.render()),
-        // This backend has no iroh endpoint.
+        // Render no iroh metrics, because the Hiqlite backend does not use iroh.
         render_iroh_metrics: Arc::new(String::new),
         access,
         host_names: config.host_names(),
@@ -176,7 +179,8 @@ pub(super) async fn run(
     }
     systemd::stopping();
     http_stop.cancel();
-    // Drain the requests in flight while Hiqlite shuts down, because it keeps serving for most of its shutdown.
+    // Drain the in-flight client requests while Hiqlite shuts down. Both can run at once, because Hiqlite keeps serving during
+    // most of its shutdown.
     let drain = tokio::time::timeout(stop_timeout(), drained.cancelled());
     let (in_flight, ()) = tokio::join!(drain, shut_down(&link));
     if in_flight.is_err() {
@@ -190,7 +194,8 @@ pub(super) async fn run(
     }
 }
 
-/// Refuses a data directory or a machine on which the node cannot run. It changes nothing.
+/// Checks that a Hiqlite node can start, without changing anything. It fails if the data directory is unsuitable, or if Hiqlite
+/// needs the system's CA certificates and they cannot be loaded.
 pub(crate) fn check(config: &Config) -> Result<(), NodeError> {
     let home = config.data_dir.join(HIQLITE_DIR);
     refuse_other_backend(&config.data_dir, &home, config.hiqlite.mode)?;
@@ -241,8 +246,10 @@ fn refuse_other_backend(dir: &Path, home: &Path, mode: HiqliteMode) -> Result<()
     Ok(())
 }
 
-/// Returns the policy that says whether this node may bootstrap a cluster, which only node 1 may. For node 1, it also returns
-/// the `Notify` that its Hiqlite task waits for before it starts.
+/// Returns whether and when this node may bootstrap a cluster. Only node 1 may.
+///
+/// For node 1, this also returns a `Notify` that the caller must wait on before it starts Hiqlite. It is notified at once if
+/// `bootstraps_now` is true, and otherwise by `aspen init`.
 fn bootstrap_policy(
     config: &Config,
     node_id: NodeId,
@@ -294,9 +301,9 @@ fn node_config(
         |id: u64| Node { id, addr_raft: ticket.raft_addr.to_string(), addr_api: ticket.api_addr.to_string() };
     let mut nodes = vec![own(ticket.node_id.0)];
     if ticket.node_id != NodeId(1) && !membership.is_still_member() {
-        // A node that waits to be added asks the other listed nodes in a loop, which spins if there are none. Listing the node's
-        // own address under a second ID makes the loop pause between attempts. The leader is not listed, because the node must
-        // not add itself: only the leader decides who joins.
+        // Keep Hiqlite's join loop from spinning while this node waits to be added. The loop polls the other entries of `nodes`,
+        // and pauses only if there are any. So list this node's own address again under a second ID. The leader is not listed,
+        // because the node must not add itself: only the leader decides who joins.
         nodes.push(own(ECHO_ID));
     }
     let tls = (tls != HiqliteTls::Off).then_some(hiqlite::tls::ServerTlsConfig::TlsAutoCertificates);
@@ -306,7 +313,7 @@ fn node_config(
         listen_addr_api: listen_ip(ticket.api_addr.ip()).into(),
         listen_addr_raft: listen_ip(ticket.raft_addr.ip()).into(),
         data_dir: home.to_string_lossy().into_owned().into(),
-        // A write is synced before it is acknowledged.
+        // Sync each write to disk before it is acknowledged.
         wal_sync: LogSync::Immediate,
         wal_size: WAL_BYTES,
         raft_config,
@@ -320,11 +327,13 @@ fn node_config(
     }
 }
 
-/// Returns the timings of Hiqlite's Raft.
+/// Returns Hiqlite's Raft configuration, with the election timeouts for this network profile.
 ///
-/// These delays add up to the time of a failover. A follower waits for the maximum election timeout, and then for its own
-/// timeout, and it checks its timer only every one and a half heartbeats. Clients of the old leader must then find the new
-/// leader: they try five times, a second apart, and then every five seconds.
+/// A failover takes the sum of these delays:
+///
+/// - A follower waits for the maximum election timeout, and then for its own timeout.
+/// - The follower checks its timer only once every 1.5 heartbeat intervals.
+/// - Clients of the old leader must find the new one. They try five times, a second apart, and then every five seconds.
 fn raft_config(profile: NetworkProfile) -> RaftConfig {
     let (election_timeout_min, election_timeout_max) = match profile {
         NetworkProfile::Lan => ELECTION_LAN_TIMEOUT_MS,
@@ -338,12 +347,13 @@ fn raft_config(profile: NetworkProfile) -> RaftConfig {
     }
 }
 
-/// Formats an IP address so that Hiqlite can append a port to it.
+/// Formats an IP address so that Hiqlite can append `:port` to it. An IPv6 address gets square brackets.
 fn listen_ip(ip: std::net::IpAddr) -> String {
     if ip.is_ipv6() { format!("[{ip}]") } else { ip.to_string() }
 }
 
-/// Runs the embedded node.
+/// Starts a Hiqlite node in this process, and then refreshes the cluster status in `link` until `stop` is cancelled. If
+/// `may_bootstrap` is given, the start waits until it is notified.
 async fn embedded(
     settings: NodeConfig,
     link: Arc<Link>,
@@ -378,7 +388,7 @@ async fn embedded(
     Ok(())
 }
 
-/// Returns the interval at which the view of the cluster is refreshed.
+/// Returns a timer that ticks every `POLL_INTERVAL_MS`, for refreshing the cluster status.
 fn ticks() -> tokio::time::Interval {
     let mut ticks = tokio::time::interval(Duration::from_millis(POLL_INTERVAL_MS));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -396,7 +406,7 @@ async fn shut_down(link: &Link) {
     }
 }
 
-/// A client of a cluster that runs elsewhere.
+/// The settings with which this process connects, as a client only, to a Hiqlite cluster that runs elsewhere.
 struct RemoteClient {
     nodes: Vec<String>,
     tls: HiqliteTls,
@@ -405,7 +415,8 @@ struct RemoteClient {
 }
 
 impl RemoteClient {
-    /// Keeps the view of the cluster up to date, and connects once the cluster has a leader.
+    /// Polls the remote cluster's status and stores it in `link`, until `stop` is cancelled. Once the cluster has a leader, this
+    /// also connects a Hiqlite client to it.
     async fn follow(self, link: Arc<Link>, stop: CancellationToken) -> TaskResult {
         let mut ticks = ticks();
         let mut connecting = None;
@@ -423,7 +434,7 @@ impl RemoteClient {
                 tracing::debug!("the Hiqlite cluster does not respond: {reason}");
             }
             link.saw(view);
-            // Without a leader, Hiqlite's client would wait forever and report nothing.
+            // Connect only if the cluster has a leader. Without one, Hiqlite's client would wait forever and report nothing.
             if is_there && connecting.is_none() {
                 connecting = Some(tokio::spawn(self.connect(link.clone())));
             }
@@ -433,7 +444,8 @@ impl RemoteClient {
         }
     }
 
-    /// Queries all nodes, and returns the newest of their views.
+    /// Asks every configured node for its view of the cluster, and returns the most current one. A view that has a leader is
+    /// preferred, and then the higher term. Fails if no node answers.
     async fn newest_view(&self) -> Result<View, String> {
         let limit = Duration::from_millis(PING_TIMEOUT_MS);
         let asked = self.nodes.iter().map(|addr| self.management.view(addr, limit));
@@ -496,8 +508,8 @@ fn banner(
     }
 }
 
-/// The implementation of `NodeAgents` for the Hiqlite backend, which has no agents to report on nodes or to operate on them. It
-/// lists no nodes, and refuses all requests.
+/// A stub `NodeAgents` for the Hiqlite backend: it lists no nodes and refuses all requests. This backend has no agents, which on
+/// the Raft backend answer requests to inspect or operate a node.
 struct NoAgents;
 
 #[async_trait]
@@ -515,7 +527,8 @@ impl NodeAgents for NoAgents {
     }
 }
 
-/// Provides this node's ticket and parses the tickets of other nodes, for embedded Hiqlite nodes.
+/// The `PeerExchange` of the Hiqlite backend. It returns this node's ticket and parses those of other nodes. A ticket is a
+/// string with an embedded Hiqlite node's ID and addresses.
 struct Tickets {
     own: String,
 }
@@ -538,8 +551,8 @@ impl PeerExchange for Tickets {
     }
 
     fn draw_join_ticket(&self) -> Option<(String, SecretHash)> {
-        // This backend has no join tickets. Return a placeholder, so that the request goes on to the cluster, which refuses it
-        // with an explanation.
+        // The Hiqlite backend has no join tickets. Return a placeholder anyway, so that the request for one reaches
+        // `HiqliteCluster`, which refuses it with an explanation.
         Some((String::new(), SecretHash([0; 32])))
     }
 

@@ -1,7 +1,7 @@
-//! One running node. Its components are started in order, and stopped in reverse.
+//! Runs one Aspen node: starts its components in order, and stops them in reverse order.
 //!
-//! Nothing is opened before the configuration is valid, and no port is opened before the data directory is
-//! locked. If a task fails permanently, the node exits with the reason.
+//! Nothing is opened until the configuration has been validated, and no port is opened until the data directory is locked. If a
+//! task fails permanently, the node exits with the reason.
 
 mod bootstrap;
 mod check;
@@ -76,33 +76,35 @@ use self::tasks::list::Member;
 use crate::config::{Loaded, Storage};
 use crate::metrics::Metrics;
 
-/// What a node shares with the rest of its process.
+/// The process-wide resources that are passed to a node when it starts: metrics, logging and settings.
 pub struct ProcessContext {
     /// The metrics of the process.
     pub metrics: Metrics,
-    /// Its logs.
+    /// Controls the process's log filter, and keeps its recent warnings and errors.
     pub logs: LogControl,
     /// The settings of the node.
     pub settings: Loaded,
-    /// How the settings are read again on a reload.
+    /// Reads the settings again when a reload is requested.
     pub source: SettingsSource,
-    /// If the process executed its binary again because of a [`NodeError::Examine`], the text of that error.
+    /// The text of the [`NodeError::Examine`] that made this process re-execute its binary, if any. Such an error means that the
+    /// previous run failed, possibly from corruption, so this start examines the data directory.
     pub failure: Option<String>,
 }
 
-/// Runs a node until `stop` is asked for or a task fails permanently. `announce` is called once its ports are
-/// open.
+/// Runs a node until `stop` is requested or a task fails permanently. `announce` is called with the startup banner once the
+/// node's ports are open.
 ///
 /// # Errors
-/// [`NodeError`], which says what to do.
+///
+/// [`NodeError`], if the node cannot start, fails, or must be restarted. Its message tells the operator what to do.
 pub fn run(
     context: ProcessContext,
     stop: Stop,
     announce: fn(&Banner),
 ) -> LocalBoxFuture<'static, Result<(), NodeError>> {
     aspen_raft::ticks::align();
-    // Record that the initial settings are in force, so that the gauge `aspen_reload_is_refused` and the file with the last
-    // reload's result exist before the first reload.
+    // Report the initial settings as applied, as if a reload had succeeded. This creates the gauge `aspen_reload_is_refused` and
+    // the reload result file, so that both exist before the first reload.
     context.source.finish();
     let readiness = Readiness::start(stop.asked.clone(), context.source.unapplied.subscribe());
     #[cfg(feature = "hiqlite")]
@@ -126,16 +128,16 @@ async fn run_on_raft(
     readiness: Readiness,
     announce: fn(&Banner),
 ) -> Result<(), NodeError> {
-    // The tasks have their own token, because they must keep running while a stopping node transfers
-    // leadership.
+    // Give the background tasks a cancellation token separate from `stop`. They must keep running after a stop request, while
+    // the node transfers leadership.
     let tasks_stop = CancellationToken::new();
     let tls_settings = Banner::tls_settings(&context.settings);
     let node = match (context.failure.is_some(), Node::start(context, &stop, tasks_stop.clone()).await) {
         (_, Err(error @ (NodeError::Stopped | NodeError::Restart(_)))) | (false, Err(error)) => {
             return Err(error);
         }
-        // This start followed an examination of the data directory. Return an error that does not cause another restart and
-        // examination.
+        // The process has already restarted once to examine its data directory, and the start still failed. Return `TaskFailed`,
+        // so that it does not restart and examine the directory again.
         (true, Err(error)) => return Err(NodeError::TaskFailed(error.to_string())),
         (_, Ok(node)) => node,
     };
@@ -150,8 +152,8 @@ async fn run_on_raft(
                 () = tasks_stop.cancelled() => {}
             }
         }
-        // In these cases, do not tell systemd that the node is stopping. The process may execute its binary again, and systemd
-        // would not let the unit continue after that notification.
+        // If a task has failed or the node wants to restart, do not tell systemd that the node is stopping. The process may
+        // re-execute its binary, and systemd would not let the unit continue after that notification.
         () = tasks_stop.cancelled() => {}
         _ = node.restart.0.wait() => {}
     }
@@ -170,7 +172,7 @@ struct Node {
     supervision: Supervision,
     scrubber: Scrubber,
     restart: Restart,
-    /// Makes the client port finish the requests that it has begun, and take no new ones.
+    /// Cancelling this makes the client port stop accepting requests and finish those in flight.
     http_stop: CancellationToken,
     /// Cancelled once the client port has finished its requests in flight, after `http_stop` was cancelled.
     drained: CancellationToken,
@@ -224,7 +226,7 @@ impl Node {
         let running = startup::services::start(&resources, &started, &supervision, host).await?;
         let StartedServices { services, cluster, .. } = &running;
 
-        // The client port stops first, while the tasks that answer its requests still run.
+        // Give the client port its own stop token, so that it can stop first, while the tasks that answer its requests still run.
         let http_stop = stop.child_token();
         let drained = CancellationToken::new();
         let tasks = Tasks { supervision: &supervision, stop: &stop, http_stop: &http_stop };
@@ -270,8 +272,8 @@ impl Node {
             tasks.once("founder", &started, bootstrap::auto::warn_once_there_are_others);
             bootstrap_if_new(&started.raft, metadata, cluster).await?;
         }
-        // Serve clients only now. Those that connected earlier have waited in the listener's queue, so that none is refused just
-        // because the node had not bootstrapped its cluster yet.
+        // Start serving clients last, so that no request is refused just because the cluster was not bootstrapped yet. Clients
+        // that connected earlier have been waiting in the listen backlog.
         tasks.http(port, listeners.metrics, Api::new(api.clone()), drained.clone());
         let api = Arc::new(api);
         Ok(Self {
@@ -288,8 +290,8 @@ impl Node {
         })
     }
 
-    /// Waits until the node is asked to stop. If it stops in order to restart, this also waits for its turn, so that voters that
-    /// restart at the same time stop one after the other.
+    /// Waits until the node should begin to shut down, and then cancels `stop.now`. If the request is for a restart, this also
+    /// waits for the node's turn, so that voters restart one at a time.
     async fn await_stop(&self, stop: &Stop) {
         stop.asked.cancelled().await;
         let findings = &self.running.services.replica.findings;
@@ -344,7 +346,7 @@ fn stop_timeout() -> Duration {
     Duration::from_millis(limits::STOP_TIMEOUT_MS)
 }
 
-/// Bootstraps a cluster of one, if this node belongs to none and knows no other node.
+/// Bootstraps a single-node cluster, unless this node already belongs to a cluster or knows of any peer.
 pub(crate) async fn bootstrap_if_new(
     raft: &RaftHandle,
     metadata: &Metadata,

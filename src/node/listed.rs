@@ -1,5 +1,5 @@
-//! Finds the machines that are listed in the settings but are not in this node's view of the membership. If this node's data
-//! directory was rolled back to an older copy, they may be members that it has forgotten.
+//! Finds the machines that the settings list, but that this node does not know as cluster members. If this node's data directory
+//! was rolled back to an older copy, they may be members that it has forgotten.
 
 use aspen_membership::bootstrap::by_name::{Affiliation, Reached};
 use aspen_model::NodeInfo;

@@ -30,8 +30,8 @@ use self::recent::RecentProblems;
 use self::writer::Writer;
 pub use self::writer::flush;
 
-/// The default filter. It logs all of Aspen's messages that an operator should see, and only the problems of libraries. Some
-/// libraries are silenced further:
+/// The default log filter. It passes all of Aspen's messages that an operator should see, but only warnings and errors from
+/// libraries. Some noisy libraries are restricted further:
 ///
 /// - openraft warns repeatedly of each lost connection, which the transport has already logged.
 /// - `openraft::raft` logs errors that it also returns, even during an orderly stop.
@@ -45,7 +45,7 @@ pub const DEFAULT_FILTER: &str = "warn,aspen=info,aspen_node=info,openraft=error
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
-    /// To the journal with fields if stderr is connected to it, and otherwise as text.
+    /// To systemd's journal with structured fields, if stderr is connected to the journal. Otherwise as text on stderr.
     Auto,
     /// As text on stderr.
     Text,
@@ -53,7 +53,7 @@ pub enum LogFormat {
     Json,
 }
 
-/// Why logs cannot be set up.
+/// Why logging cannot be set up, or its filter cannot be changed.
 #[derive(Debug, thiserror::Error)]
 pub enum TelemetryError {
     /// The filter is invalid.
@@ -61,7 +61,7 @@ pub enum TelemetryError {
     Filter {
         /// The filter.
         filter: String,
-        /// What is wrong with it.
+        /// Why the filter cannot be parsed.
         source: ParseError,
     },
     /// The logging thread cannot be started.
@@ -91,7 +91,7 @@ struct Filters {
 }
 
 impl LogControl {
-    /// Creates the control for a log that starts with the filter `configured`.
+    /// Creates a `LogControl`. `configured` is the log filter from the settings, which is active at first.
     fn new(
         handle: reload::Handle<EnvFilter, Registry>,
         configured: &str,
@@ -102,7 +102,7 @@ impl LogControl {
         Self { handle, filters: Arc::new(Mutex::new(filters)), journal, problems }
     }
 
-    /// The filter in force.
+    /// Returns the active log filter.
     pub fn filter(&self) -> String {
         self.filters().in_force.clone()
     }
@@ -120,17 +120,20 @@ impl LogControl {
         Ok((filter, before))
     }
 
-    /// Replaces the configured filter, and switches to it. Returns the previous filter.
+    /// Activates `filter`, and makes it the configured filter, to which `set_filter(None)` returns. Returns the filter that was
+    /// active before.
     ///
     /// # Errors
-    /// [`TelemetryError::Filter`] if the filter is invalid. The previous one then stays in force.
+    ///
+    /// [`TelemetryError::Filter`] if the filter is invalid. The previous one then stays active.
     pub fn configure(&self, filter: &str) -> Result<String, TelemetryError> {
         let (_, before) = self.set_filter(Some(filter))?;
         filter.clone_into(&mut self.filters().configured);
         Ok(before)
     }
 
-    /// Adds this node ID and term to every later line in the journal.
+    /// Adds this node ID and Raft term as fields to every later log line in systemd's journal. Does nothing if logs do not go to
+    /// the journal.
     pub fn name_node(&self, node_id: u64, term: u64) {
         if let Some(journal) = &self.journal {
             journal.name_node(node_id, term);
@@ -157,9 +160,11 @@ pub fn parse_filter(filter: &str) -> Result<EnvFilter, ParseError> {
     EnvFilter::builder().parse(directives.join(","))
 }
 
-/// Returns the directives of [`DEFAULT_FILTER`] to add to `filter`, so that libraries stay quiet if it sets a global level such
-/// as `info`. Without them, `info` would log every step of each election. Returns none if the global level is `debug` or
-/// `trace`, and none for a library that `filter` names itself.
+/// Returns the directives from [`DEFAULT_FILTER`] that keep libraries quiet, to be appended to `filter`. Without them, a global
+/// level of `info` would log every step of each election.
+///
+/// Directives are returned only if `filter` sets a global level of `error`, `warn` or `info`. Libraries that `filter` names
+/// itself are left out.
 fn library_defaults(filter: &str) -> Vec<&'static str> {
     let directives = || filter.split(',').map(str::trim).filter(|directive| !directive.is_empty());
     let bare_level = directives().filter_map(|directive| directive.parse::<LevelFilter>().ok()).next_back();
@@ -179,7 +184,7 @@ fn library_defaults(filter: &str) -> Vec<&'static str> {
 }
 
 fn filter_of(filter: &str) -> Result<EnvFilter, TelemetryError> {
-    // No filter may hide the audit records.
+    // Always enable the audit records, because no filter may hide them.
     let audit = "aspen::audit=info".parse().expect("it is a directive");
     parse_filter(filter)
         .map(|filter| filter.add_directive(audit))
@@ -208,8 +213,8 @@ type Filter = reload::Layer<EnvFilter, Registry>;
 type Filtered = Layered<Filter, Registry>;
 type Output = Box<dyn Layer<Filtered> + Send + Sync>;
 
-/// Builds the subscriber, with the filter and each output as separate layers. If the outputs were combined with the filter into
-/// one layer, the filter would be evaluated at every log statement of every library.
+/// Builds the tracing subscriber. The filter and each output are separate layers for speed: combined into one layer, the filter
+/// would be evaluated at every log statement of every library.
 fn subscriber(
     filter: Filter,
     output: Output,
@@ -218,8 +223,9 @@ fn subscriber(
     tracing_subscriber::registry().with(filter).with(output).with(problems).with(filter_fn(has_no_password))
 }
 
-/// Returns false for the debug lines in which iroh prints its request to a proxy, because they contain the password of the
-/// node's gateway. This check is not a filter directive, because a more specific directive would override it.
+/// Keeps a proxy password out of the logs, by returning false for the debug and trace lines of iroh's TLS client. Those lines
+/// print iroh's request to the node's own gateway proxy, including the gateway's password. A filter directive would not be
+/// enough, because a more specific directive could override it.
 fn has_no_password(metadata: &Metadata<'_>) -> bool {
     metadata.target() != "iroh_relay::client::tls" || *metadata.level() < Level::DEBUG
 }
@@ -243,7 +249,7 @@ fn output(format: LogFormat, journal_stream: Option<&str>) -> io::Result<(Output
     Ok((output, None))
 }
 
-/// Whether stderr is still the stream that systemd opened, and has not been redirected since.
+/// Whether stderr is still the journal stream that systemd named in `journal_stream`. It is not if stderr has been redirected since.
 fn leads_to_stderr(journal_stream: &str) -> bool {
     let Ok(stderr) = io::stderr().as_fd().try_clone_to_owned() else { return false };
     File::from(stderr).metadata().is_ok_and(|metadata| names(journal_stream, metadata.dev(), metadata.ino()))

@@ -1,11 +1,13 @@
-//! Where a node keeps its metadata, log and state: in its data directory, or in memory. The two differ only in their
+//! Selects where a node keeps its metadata, log and state: in its data directory, or in memory. The two differ only in their
 //! implementation of [`Disk`].
 //!
-//! An in-memory node still uses its data directory for its lock, its secret key, its ticket and its [`Record`].
+//! An in-memory node still uses its data directory for its lock, its secret key, its ticket, and the [`Record`] of its earlier runs.
 //!
 //! # Invariants
-//! - An in-memory node never changes what a node on disk has stored in the same directory.
-//! - If a node ID was ever in a cluster with other members, a node never starts under that ID without the ID's log and votes.
+//!
+//! - An in-memory node never changes what an on-disk node has stored in the same directory.
+//! - Once a node ID has been in a cluster with other members, a node may start under that ID only if it still has that ID's Raft
+//!   log and votes.
 
 mod record;
 
@@ -32,16 +34,17 @@ use crate::os::statvfs;
 /// while the node runs, and restarting an in-memory node to apply it would lose the data.
 const LIMIT_CHECK_INTERVAL_MS: u64 = 1_000;
 
-/// Why a node cannot start with its `storage`.
+/// Why a node cannot start with its `storage` setting, which selects disk or memory.
 #[derive(Debug, thiserror::Error)]
 pub enum MediumError {
     /// The file `in-memory`, which records the node's earlier runs in memory, cannot be read or written.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
-    /// The metadata of an earlier start on disk cannot be read.
+    /// The metadata that an earlier on-disk run left in the data directory cannot be read.
     #[error(transparent)]
     Metadata(#[from] MetadataError),
-    /// The node ran in memory as a member of a larger cluster, and has lost its log and votes.
+    /// The node must not reuse its ID: it ran in memory in a cluster with other members, and lost its Raft log and votes when it
+    /// exited.
     #[error(
         "node {node_id} ran with storage = \"memory\" in a cluster with other members, and has lost its log and its votes, so it must not start under this ID again. Run `aspen member remove {node_id}` and `aspen ticket new` on another member, then start this node with `--join TICKET` and without node_id. If that cluster no longer exists, delete {} instead",
         record.display()
@@ -52,13 +55,14 @@ pub enum MediumError {
         /// The file that records that this ID ran in memory.
         record: PathBuf,
     },
-    /// The node is configured to run in memory, but the data directory has its log and votes from a run on disk.
+    /// The node is configured to run in memory, but would reuse the ID of an earlier on-disk run that had peers. It would then
+    /// run without that ID's Raft log and votes, which are in the data directory.
     #[error(
         "{} holds the log and the votes of node {node_id}, which has peers. With storage = \"memory\" it would run without them, so it must not start under this ID. Start it with storage = \"redb\", or run `aspen member remove {node_id}` and `aspen ticket new` on another member and start this node with `--join TICKET` and without node_id. Nothing was changed",
         dir.display()
     )]
     OnDisk {
-        /// The node whose data it is.
+        /// The ID of the node whose log and votes are in the data directory.
         node_id: NodeId,
         /// The data directory.
         dir: PathBuf,
@@ -66,7 +70,7 @@ pub enum MediumError {
 }
 
 impl MediumError {
-    /// Whether another start would be refused too, until the operator acts.
+    /// Whether this error is a deliberate refusal to start, which will recur until the operator acts.
     pub fn is_refusal(&self) -> bool {
         matches!(self, Self::Forgotten { .. } | Self::OnDisk { .. })
     }
@@ -80,7 +84,7 @@ pub(super) enum Medium {
 }
 
 impl Medium {
-    /// Makes the medium that the settings name.
+    /// Creates the medium that the `storage` setting selects.
     pub(super) fn new(storage: Storage) -> Self {
         match storage {
             Storage::Redb => Self::DataDir,
@@ -88,9 +92,11 @@ impl Medium {
         }
     }
 
-    /// Refuses to start under a node ID whose earlier votes are not on this medium. Then records in the locked data directory
-    /// whether this start is in memory. `joins` says whether the node has a join ticket, with which it gets a new ID. This
-    /// function blocks.
+    /// Checks that the node may start on this medium, and then records in `dir` whether this run is in memory. `dir` is the
+    /// locked data directory. This function blocks.
+    ///
+    /// The check fails if the node would reuse an ID without that ID's earlier Raft votes. `joins` says whether the node has a
+    /// join ticket, with which it gets a new ID.
     pub(super) fn claim(&self, config: &Config, dir: &Path, joins: bool) -> Result<(), MediumError> {
         self.check(config, dir, joins)?;
         let before = Record::read(dir)?;
@@ -118,8 +124,8 @@ impl Medium {
         // second cluster at its old address.
         let is_reused = |node_id: &NodeId| config.node_id.map_or(!joins, |given| given == *node_id);
 
-        // Data on disk does not prove that the node has its votes, if it is from a cluster of one and the same ID also ran in
-        // memory with other members. The run in memory may be the more recent one.
+        // Decide whether the data on disk has the node's latest Raft votes. Assume that it does not if it is from a single-node
+        // cluster, and the same ID also ran in memory with other members. That in-memory run may be the more recent one.
         let is_current = |stored: &Metadata| {
             let is_older = stored.peers().is_empty() && before.former_ids.contains(&stored.node_id());
             stored.cluster_id().is_some() && !is_older
@@ -141,7 +147,7 @@ impl Medium {
         Ok(())
     }
 
-    /// The file system for metadata, log and state.
+    /// Returns the file system, real or in-memory, that holds the node's metadata, log and state.
     pub(super) fn disk(&self) -> Arc<dyn Disk> {
         match self {
             Self::DataDir => Arc::new(RealDisk),
@@ -163,9 +169,9 @@ impl Medium {
     }
 }
 
-/// The background task of an in-memory node, which runs until `stop`. It adjusts the in-memory disk's capacity to the memory
-/// limit. Once the cluster has other members, it records the node's ID in the data directory, and fails if that record cannot be
-/// written.
+/// The background task of an in-memory node. Until `stop` is cancelled, it keeps adjusting the capacity of `disk` to the
+/// process's memory limit. Once the cluster has other members, it also records the node's ID in the data directory, and fails if
+/// it cannot.
 pub(super) async fn watch(
     disk: Arc<MemoryDisk>,
     raft: RaftHandle,
@@ -185,9 +191,11 @@ async fn follow_limit(disk: Arc<MemoryDisk>) -> Result<(), anyhow::Error> {
     }
 }
 
-/// Once the cluster has other members, records the node's ID in the data directory, so that the node cannot restart under that
-/// ID without its votes. If the node is killed before the record is durable, the other members still refuse it, as they refuse
-/// any node that has lost its disk.
+/// Waits until the cluster has other members, and then records this in-memory node's ID in the data directory. The record keeps
+/// the node from restarting under that ID after it has lost its Raft votes.
+///
+/// If the node is killed before the record is durable, the other members still refuse it, as they refuse any node that has lost
+/// its disk.
 async fn record_membership(raft: RaftHandle, node_id: NodeId, dir: PathBuf) -> Result<(), anyhow::Error> {
     let mut metrics = raft.server_metrics();
     while !metrics.borrow_watched().membership_config.nodes().any(|(member, _)| *member != node_id) {
@@ -204,9 +212,12 @@ async fn record_membership(raft: RaftHandle, node_id: NodeId, dir: PathBuf) -> R
     Ok(tokio::task::spawn_blocking(add).await??)
 }
 
-/// Refuses `verify`, `repair` and `recover` for an in-memory node, which has no data on disk. Otherwise it returns `locked`, the
-/// result of locking the data directory. The refusal also replaces an error that the directory is in use, so that the operator
-/// is not told to stop the node. The data directory must be the working directory, and `name` is its path for the message.
+/// Refuses `verify`, `repair` and `recover` for an in-memory node, which has no data on disk. For any other node, it returns
+/// `locked` unchanged.
+///
+/// `locked` is the result of locking the data directory. The refusal also replaces a "directory in use" error, so that the
+/// operator is not told to stop an in-memory node. The data directory must be the working directory, and `name` is its path for
+/// the error message.
 pub(super) fn refuse_offline_tools<T>(
     locked: Result<T, DataDirError>,
     name: &Path,

@@ -1,7 +1,6 @@
-//! Divides a node's memory among its caches and pools, after reserving what its settings ask for.
+//! Sizes a node's caches and pools from its memory limit. The memory that its settings require is reserved first.
 //!
-//! An in-memory node keeps its log and state as files in memory. They may take half of the memory limit that remains after
-//! subtracting `PROCESS_BYTES`.
+//! An in-memory node keeps its log and state as files in memory. These files may take at most `(memory limit - PROCESS_BYTES) / 2`.
 
 use aspen_model::limits;
 use aspen_store::memory::{AMPLE_BYTES, MEMORY_MIN_BYTES, MemorySizes};
@@ -13,18 +12,19 @@ use crate::os::memory::{available_bytes, limit_bytes};
 /// The files of an in-memory node may take at most the available memory divided by this number.
 const FILES_DIVISOR: u64 = 2;
 
-/// Memory that a node in memory never uses for its files.
+/// The part of the memory limit that an in-memory node reserves for the process itself, and never uses for its in-memory files.
 const PROCESS_BYTES: u64 = 128 * 1024 * 1024;
 
 /// The smallest capacity for the files of an in-memory node. An empty node needs a few megabytes to start.
 const CAPACITY_MIN_BYTES: u64 = 16 * 1024 * 1024;
 
-/// The page cache of an in-memory node takes at most the files' capacity divided by this, because its pages
-/// only copy data that is already in memory.
+/// Limits the page cache of an in-memory node to the capacity of its in-memory files divided by this number. The cache is kept
+/// small because it only duplicates data that is already in memory.
 const CACHE_DIVISOR: u64 = 16;
 
-/// How many copies of one write a leader can hold at once: the JSON, the decoded request, the log entry, the messages to two
-/// followers, and the copies for the log and the state.
+/// How many copies of one write request a leader can hold in memory at once, used to reserve memory for large requests. They
+/// include the JSON, the decoded request, the log entry, the messages to two followers, and the copies for the log and the
+/// state.
 const REQUEST_COPIES_COUNT: u64 = 10;
 
 /// Chooses the sizes of the node's caches and pools, and logs them. It warns in advance if the memory limit is so low that the
@@ -35,8 +35,9 @@ pub(crate) fn sizes(config: &Config) -> MemorySizes {
     let cache_max_bytes = files_bytes.map_or(u64::MAX, |bytes| bytes / CACHE_DIVISOR);
     let cache_bytes = config.storage_options.cache_bytes.map(|bytes| bytes.min(cache_max_bytes));
     let cache_beyond_default = |limit_bytes: u64| {
-        // Compare with the default cache for a limit of at most `AMPLE_BYTES`. The default is larger above that limit, but the
-        // limit is lowered below by the result of this closure, and may then no longer provide the larger default.
+        // Compute by how much the configured cache exceeds the default cache. Use the default for a memory limit of at most
+        // `AMPLE_BYTES`, although higher limits have a larger default. The code below subtracts the excess from the limit, and
+        // the reduced limit may no longer get that larger default.
         let default_bytes = MemorySizes::within(limit_bytes.min(AMPLE_BYTES)).cache_bytes;
         cache_bytes.unwrap_or(0).saturating_sub(default_bytes as u64)
     };

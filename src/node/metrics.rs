@@ -1,13 +1,14 @@
-//! Metrics for Prometheus: the registry, and the page that a node serves.
+//! The node's Prometheus metrics: the registry, and its rendering as text.
 //!
-//! Any module counts with the macros of the crate `metrics`; [`catalog`] gives the names their types and
-//! help texts. It must never open a socket: the HTTP API serves what [`Metrics::render`] returns.
+//! Any module records metrics with the macros of the `metrics` crate, and [`catalog`] lists each metric's type and help text.
+//! This module must never open a socket: the HTTP API serves what [`Metrics::render`] returns.
 //!
 //! # Invariants
 //!
-//! Samples of histograms pile up until they are folded into buckets, so [`Metrics::keep_sampling`] must run
-//! on every backend. Labels hold node ids, operations, codes and a limited number of clients' names, never
-//! keys or addresses, so the number of series is limited.
+//! - [`Metrics::keep_sampling`] must run on every backend, because histogram samples pile up in memory until they are folded
+//!   into buckets.
+//! - The number of series is limited. Labels hold node IDs, operations, codes and a limited number of client names, never keys
+//!   or addresses.
 
 pub mod catalog;
 pub mod etcd_names;
@@ -24,8 +25,8 @@ use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, Promet
 use self::catalog::{Kind, Metric};
 use self::process::Process;
 
-/// The buckets for durations, from a local read to the longest request. A write on a fast disk takes about a
-/// millisecond.
+/// The histogram buckets for durations, in seconds. They range from a local read to the longest request. For scale, a write on a
+/// fast disk takes about a millisecond.
 pub const SECONDS_BUCKETS: &[f64] = &[
     0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0,
     10.0, 30.0,
@@ -87,7 +88,7 @@ fn describe() {
             Kind::Histogram => ::metrics::describe_histogram!(name, help),
         }
         if kind == Kind::Counter && labels.is_empty() {
-            // Without a series at 0, Prometheus would not see the first event as an increase.
+            // Start each unlabelled counter at 0. Otherwise Prometheus would not see its first event as an increase.
             ::metrics::counter!(name).increment(0);
         }
     }
@@ -126,13 +127,13 @@ impl Metrics {
         text.lines().filter(is_transports).flat_map(|line| [line, "\n"]).collect()
     }
 
-    /// The meters for the requests of clients.
+    /// Returns the `Load`, which measures the request traffic that clients send to this node.
     pub fn load(&self) -> &Arc<Load> {
         &self.load
     }
 
-    /// Every few seconds, samples the clients' load, and moves the histograms' pending samples into their buckets. `watchers`
-    /// returns the number of open watches.
+    /// Loops forever. Every few seconds, it samples the client request load, and moves pending histogram samples into their
+    /// buckets. `watchers` must return the number of open watches.
     pub async fn keep_sampling(&self, watchers: impl Fn() -> u64) -> ! {
         let mut since = Instant::now();
         loop {

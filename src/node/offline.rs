@@ -30,10 +30,10 @@ use indicatif::{ProgressBar, ProgressStyle};
 use self::advice::JoinsBy;
 use super::data_dir::{self, DataDirError};
 
-/// The output of an operation, and whether it succeeded.
+/// The result of an offline command such as `verify` or `repair`: its output, and whether it succeeded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
-    /// To be printed.
+    /// The text to print for the operator.
     pub text: String,
     /// False if the operation found a problem that remains, or that a repair cannot fix.
     pub is_healthy: bool,
@@ -42,7 +42,7 @@ pub struct Outcome {
 /// Why an operation was refused or failed.
 #[derive(Debug, thiserror::Error)]
 pub enum OfflineError {
-    /// The node runs.
+    /// A running node holds the lock on the data directory.
     #[error(
         "the node that uses {} is running{}: stop it first",
         dir.display(), pid.map_or(String::new(), |pid| format!(" as process {pid}"))
@@ -72,7 +72,7 @@ pub enum OfflineError {
         /// The cause.
         source: Box<RepairError>,
     },
-    /// The data of an earlier release was not migrated.
+    /// The data directory has an earlier release's format, and migrating it failed.
     #[error("{}: {source}", dir.display())]
     Migration {
         /// The directory.
@@ -138,9 +138,11 @@ pub fn verify(dir: &Path, as_json: bool) -> Result<Outcome, OfflineError> {
     Ok(Outcome { text, is_healthy })
 }
 
-/// Rebuilds a corrupt state, or describes what to do instead.
+/// Repairs a corrupt data directory, by rebuilding its state database or by setting corrupt snapshots aside. If no repair is
+/// possible, the outcome tells the operator what to do instead. With `is_dry`, it only describes the repair.
 ///
 /// # Errors
+///
 /// If the directory could not be checked, or the repair failed partway.
 pub fn repair(dir: &Path, is_dry: bool) -> Result<Outcome, OfflineError> {
     let _lock = enter(dir, !is_dry)?;
@@ -211,8 +213,8 @@ pub fn recover(dir: &Path, yes: bool) -> Result<Outcome, OfflineError> {
     Ok(Outcome { text, is_healthy: true })
 }
 
-/// Records this recovery and the addresses of the other old members, before the recovery removes them from the membership. The
-/// node needs them later to tell those members to stop.
+/// Saves a record of this recovery, with the addresses of the old cluster's other members. This must happen before the recovery
+/// removes them from the membership, because the node later needs the addresses to tell them to stop.
 fn note_recovery(plan: &RecoveryPlan) -> std::io::Result<()> {
     let stored = Metadata::read_only(Path::new(HERE)).map_err(std::io::Error::other)?;
     let Some((stored, from)) = stored.zip(plan.from).filter(|_| !plan.is_unfinished) else { return Ok(()) };
@@ -229,9 +231,12 @@ fn note_recovery(plan: &RecoveryPlan) -> std::io::Result<()> {
     record_file::save(&record, Path::new(HERE))
 }
 
-/// Lets a member of the old cluster serve again, although `aspen-node recover` has turned another member into a new cluster.
+/// Lets an old cluster's member serve again after a recovery has stopped it. A member stops serving when it learns that
+/// `aspen-node recover` has turned another member into a new cluster. This records in `dir` that the operator keeps the old
+/// cluster instead.
 ///
 /// # Errors
+///
 /// If the node is running, or this decision cannot be stored.
 pub fn resume(dir: &Path) -> Result<Outcome, OfflineError> {
     let _lock = enter(dir, false)?;
@@ -276,11 +281,14 @@ fn unmigrated(dir: &Path, report: &Report, if_intact: &str) -> Outcome {
     Outcome { text: format!("{}\n{end}", describe(dir, report)), is_healthy }
 }
 
-/// The path of the data directory once `enter` has made it the working directory.
+/// The relative (empty) path of the data directory. It is valid once `enter` has made that directory the working directory.
 const HERE: &str = "";
 
-/// Makes a data directory the working directory, and locks it. A copy of a directory on which no node has run has no lock file.
-/// That file is created only if `is_to_change` is set.
+/// Makes the data directory at `path` the working directory, and locks it. If the process runs as root, it switches to the
+/// directory's owner.
+///
+/// A copied directory may have no lock file. The file is then created if `is_to_change` is set, and otherwise this returns
+/// `None` without locking.
 fn enter(path: &Path, is_to_change: bool) -> Result<Option<File>, DataDirError> {
     let dir = drop_privileges::enter(path)?;
     let locked =
@@ -288,8 +296,8 @@ fn enter(path: &Path, is_to_change: bool) -> Result<Option<File>, DataDirError> 
     super::medium::refuse_offline_tools(locked, path)
 }
 
-/// Runs a function without printing panic messages. The database library panics on corrupt files. Such a
-/// panic is caught, and reported as corruption.
+/// Runs `run` with panic messages suppressed. The database library panics on corrupt files, and the storage code catches such a
+/// panic and reports it as corruption.
 fn quietly<T>(run: impl FnOnce() -> T) -> T {
     let hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(|_| {}));
@@ -351,8 +359,8 @@ fn table(checks: &[Check]) -> String {
             FileOutcome::Absent => "absent, not needed",
         };
         let (records, bytes) = (check.records.to_string(), ByteSize(check.bytes).to_string());
-        // Override the metadata file's description here, for the text report only. `holds` itself cannot change, because it is
-        // part of the released JSON report.
+        // Show a different description of the metadata file than the one in `check.holds`. That field cannot change, because it
+        // is part of the released JSON report.
         let contents = if check.file == Path::new(METADATA_FILE) { "identity, peers" } else { check.holds };
         [check.file.display().to_string(), contents.to_owned(), records, bytes, result.to_owned()]
     });
@@ -399,7 +407,7 @@ fn sources(snapshot: Option<&Path>, from: u64, to: u64) -> String {
     }
 }
 
-/// What a repair has done.
+/// Describes to the operator what a completed repair has done.
 fn describe_repair(plan: &Plan, repaired: &Repaired) -> String {
     let mut text = String::new();
     if let Action::RebuildState { snapshot, from, to, .. } = &plan.action {

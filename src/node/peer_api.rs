@@ -1,5 +1,5 @@
-//! Lets the HTTP API use the peer transport's tickets and known peers. A ticket is a string that tells others how to reach a
-//! node or a cluster.
+//! Connects the HTTP API to the peer transport, so that it can create and parse tickets, and list, add and remove peers. A
+//! ticket is a string that tells others how to reach a node or a cluster.
 
 use aspen_api::{PeerError, PeerExchange};
 use aspen_model::json::{Connection, KnownPeer};
@@ -11,7 +11,8 @@ use aspen_transport::ticket::join::{JOIN_TICKET_MEMBERS_MAX_COUNT, JoinSecret, J
 use aspen_transport::ticket::node::NodeTicket;
 use async_trait::async_trait;
 
-/// Implements `PeerExchange`, through which the HTTP API hands out and accepts tickets while the node runs.
+/// The `PeerExchange` of the Raft backend. The HTTP API uses it to list, add and remove peers, and to create and parse tickets
+/// (strings that say how to reach a node or a cluster).
 pub(super) struct Exchange {
     pub dialer: Dialer,
     pub metadata: Metadata,

@@ -32,22 +32,23 @@ use crate::startup::files::check_files;
 use crate::startup::peers::apply_peers;
 use crate::startup::resources::read_join_ticket;
 
-/// A function that reads all settings again, from the same sources as at the start.
+/// A function that reads all settings again, from the same sources that the node read at startup.
 pub type LoadSettings = Arc<dyn Fn() -> Result<Loaded, anyhow::Error> + Send + Sync>;
 
-/// How the settings of a running node are read again.
+/// What a running node needs to reload its settings: a function that reads them, the reload trigger, and the state of the last reload.
 #[derive(Clone)]
 pub struct SettingsSource {
     /// Reads the settings.
     pub load: LoadSettings,
     /// Notified when a reload is requested.
     pub asked: Arc<Notify>,
-    /// Why the settings in force may differ from the configured ones. While it is set, the node is not ready,
-    /// so that a deployment does not go on.
+    /// Why the node may not be running with its configured settings: a reload is in progress, or the last one was refused. While
+    /// this is `Some`, the node reports that it is not ready, so that a deployment does not proceed.
     pub unapplied: watch::Sender<Option<&'static str>>,
 }
 
-/// The reason for the restart that a reload causes while the node still waits for its cluster.
+/// The restart reason that is given if a node reloads its settings while it is still waiting to form or join a cluster. Such a
+/// node applies new settings by restarting.
 pub(super) const RELOADED: &str = "the node has new settings while it waits for its cluster";
 
 /// This constant and the next are the possible reasons in [`SettingsSource::unapplied`].
@@ -60,7 +61,8 @@ impl SettingsSource {
         self.unapplied.send_replace(Some(RELOADING));
     }
 
-    /// Reads the settings, and the files that they name.
+    /// Reads the settings and checks the files that they name, on a blocking thread. Returns the settings, and the tokens,
+    /// clients and users that they allow.
     async fn read(&self) -> Result<(Loaded, Configured), anyhow::Error> {
         let load = self.load.clone();
         let read = move || -> Result<_, anyhow::Error> {
@@ -71,7 +73,8 @@ impl SettingsSource {
         tokio::task::spawn_blocking(read).await?
     }
 
-    /// Notes that the settings that were read last are in force.
+    /// Reports that the most recently read settings have been applied. This clears `unapplied` and the gauge
+    /// `aspen_reload_is_refused`, and lets `systemctl reload` succeed.
     pub(super) fn finish(&self) {
         self.unapplied.send_replace(None);
         metrics::gauge!("aspen_reload_is_refused").set(0.0);
@@ -87,7 +90,8 @@ impl SettingsSource {
         systemd::settings_refused();
     }
 
-    /// Waits until a reload is asked for, and the settings are valid.
+    /// Waits for a reload request that finds valid settings, and returns without applying them. A request that finds invalid
+    /// settings is refused, and the wait continues.
     pub(super) async fn asked_with_valid_settings(&self) {
         loop {
             self.begin().await;
@@ -119,11 +123,11 @@ pub(super) async fn tokens(source: SettingsSource, access: AccessList, tls: Opti
     }
 }
 
-/// Handles the reloads of a running node: reads the settings again, and puts them in force.
+/// Handles a running node's reload requests, by reading the settings again and applying them.
 #[derive(Clone)]
 pub(super) struct Reload {
     pub source: SettingsSource,
-    /// The settings of the start, or of the last successful reload.
+    /// The settings that were loaded at startup, or by the last successful reload.
     pub in_force: Arc<Mutex<Loaded>>,
     pub logs: LogControl,
     pub access: AccessList,
@@ -133,15 +137,15 @@ pub(super) struct Reload {
     pub cluster: Arc<RaftCluster>,
     pub metadata: Metadata,
     pub members: watch::Sender<MemberSettings>,
-    /// The join ticket that the node has started with.
+    /// The join ticket that the node had at startup, if any. A reload compares it with the configured ticket to detect a new one.
     pub ticket: Option<JoinTicket>,
     pub restart: Restart,
 }
 
 impl Reload {
-    /// Handles reload requests until it is dropped.
+    /// Handles reload requests until this future is dropped.
     pub(super) async fn run(self) {
-        // A reload may have been interrupted when the start completed. Repeat it.
+        // If a reload was still in progress when the node finished starting, it was interrupted. Request it again.
         if *self.source.unapplied.borrow() == Some(RELOADING) {
             self.source.asked.notify_one();
         }
@@ -157,7 +161,8 @@ impl Reload {
         }
     }
 
-    /// Reads all that [`Self::put_in_force`] needs.
+    /// Reloads the TLS files, and reads the input for [`Self::put_in_force`]. Returns the allowed tokens, clients and users, the
+    /// membership settings, whether there is a new join ticket, and all settings.
     async fn read(&self) -> Result<(Configured, MemberSettings, bool, Loaded), anyhow::Error> {
         let (loaded, access) = self.source.read().await?;
         let reload = self.clone();
@@ -170,7 +175,8 @@ impl Reload {
         tokio::task::spawn_blocking(read).await?
     }
 
-    /// Shows in this node's reports which of its settings are not in force.
+    /// Updates this node's `aspen doctor` findings about settings that were not applied: a refused reload, and configured users
+    /// that were skipped for lack of a password.
     fn report(&self) {
         let replica = &self.service.replica;
         let own = self.metadata.node_id();

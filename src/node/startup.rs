@@ -1,4 +1,4 @@
-//! The steps of a start, before any background task runs.
+//! The steps of a node's startup that come before any background task runs.
 
 pub(crate) mod banner;
 pub(crate) mod files;

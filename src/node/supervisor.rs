@@ -1,15 +1,16 @@
-//! The supervision tree: one root actor, and under it an actor for each task of the node.
+//! The node's supervision tree: one root actor, with a child actor for each task.
 //!
-//! A task runs for as long as the node does: the Raft actor, the transport's accept loop, the HTTP server,
-//! housekeeping. A restartable task that fails is restarted after a pause. If a task fails too often or
-//! cannot be restarted, the node exits with the reason, instead of holding its ports and answering nothing.
+//! A task, such as the Raft actor, the transport's accept loop, the HTTP server or housekeeping, runs for as long as the node
+//! does. If a restartable task fails, it is restarted after a pause. If a task fails too often or cannot be restarted, the node
+//! exits with the reason, instead of holding its ports and answering nothing.
 //!
 //! # Invariants
+//!
 //! - A task ends without an error only after the node has been asked to stop.
 //! - A task is restarted at most `restarts_max` times within `TASK_RESTARTS_WINDOW_MS`.
-//! - A task that is asked to stop has [`limits::STOP_TIMEOUT_MS`](aspen_model::limits::STOP_TIMEOUT_MS) to
-//!   end by itself, and is aborted then.
-//! - The pause before a restart doubles from `TASK_RESTART_PAUSE_MIN_MS` to `TASK_RESTART_PAUSE_MAX_MS`.
+//! - A task that is asked to stop is aborted if it does not end within
+//!   [`limits::STOP_TIMEOUT_MS`](aspen_model::limits::STOP_TIMEOUT_MS).
+//! - The pause before a restart starts at `TASK_RESTART_PAUSE_MIN_MS`, and doubles up to `TASK_RESTART_PAUSE_MAX_MS`.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, OnceLock};
@@ -22,12 +23,12 @@ use tokio::task::{AbortHandle, JoinHandle};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Time after which a restart of a task no longer counts. A fault that occurs once a day must not make the
-/// node exit.
+/// The sliding window in which a task's restarts count against its restart limit. Older restarts are forgotten, so that a fault
+/// that occurs once a day does not make the node exit.
 pub const TASK_RESTARTS_WINDOW_MS: u64 = 600_000;
 
-/// Pause before the first restart of a task. It doubles with each further restart, up to the longest. The
-/// cause, such as a lack of file descriptors, may pass meanwhile.
+/// The pause before a failed task's first restart. It doubles with each further restart, up to `TASK_RESTART_PAUSE_MAX_MS`. The
+/// pause gives a temporary cause, such as a lack of file descriptors, time to pass.
 const TASK_RESTART_PAUSE_MIN_MS: u64 = 100;
 
 /// Longest pause before a restart of a task.
@@ -35,7 +36,7 @@ pub const TASK_RESTART_PAUSE_MAX_MS: u64 = 1_000;
 
 const _: () = assert!(TASK_RESTART_PAUSE_MIN_MS < TASK_RESTART_PAUSE_MAX_MS);
 
-/// How a task ends: with an error, or because the node stops.
+/// The result of a supervised task: an error if it failed, or `Ok` if it ended because the node is stopping.
 pub type TaskResult = Result<(), anyhow::Error>;
 
 /// A task that runs for as long as the node does.
@@ -77,7 +78,8 @@ impl Task {
         Self { name, restarts_max, restarts: VecDeque::new(), start: Arc::new(move || start().boxed()) }
     }
 
-    /// Counts a restart, and returns the pause before it, or `None` if there were too many restarts.
+    /// Records a restart of this task at `now`, and returns how long to pause before it. Returns `None` if the task has already
+    /// been restarted `restarts_max` times within `TASK_RESTARTS_WINDOW_MS`.
     fn count_restart(&mut self, now: Instant) -> Option<Duration> {
         let window = Duration::from_millis(TASK_RESTARTS_WINDOW_MS);
         self.restarts.retain(|at| now.saturating_duration_since(*at) < window);
@@ -93,7 +95,7 @@ impl Task {
     }
 }
 
-/// What the supervisor is asked for.
+/// A request to the supervisor, the root actor of the supervision tree.
 pub enum SupervisorMessage {
     /// Run this task.
     Run(Task),
@@ -101,7 +103,7 @@ pub enum SupervisorMessage {
     Adopt(ActorCell, &'static str),
 }
 
-/// The tree's root, as the rest of the node sees it.
+/// A handle to the node's supervisor, for running tasks under it, stopping them, and finding out why one failed.
 #[derive(Clone)]
 pub struct Supervision {
     root: ActorRef<SupervisorMessage>,
@@ -110,10 +112,11 @@ pub struct Supervision {
 }
 
 impl Supervision {
-    /// Starts the root. `stop` is cancelled when a task fails permanently.
+    /// Starts the supervisor's root actor. The supervisor cancels `stop` if a task fails permanently.
     ///
     /// # Errors
-    /// If the actor system refuses to start an actor.
+    ///
+    /// If the actor cannot be spawned.
     pub async fn start(stop: CancellationToken) -> Result<Self, SpawnErr> {
         let failure = Arc::new(OnceLock::new());
         let arguments = Tree { tasks: HashMap::new(), stop: stop.clone(), failure: failure.clone() };
@@ -121,12 +124,12 @@ impl Supervision {
         Ok(Self { root, stop, failure })
     }
 
-    /// Runs a task under the root.
+    /// Asks the supervisor to start `task` and to handle its failures.
     pub fn run(&self, task: Task) {
         self.send(SupervisorMessage::Run(task));
     }
 
-    /// Puts an actor that was started elsewhere under the root.
+    /// Asks the supervisor to watch an actor that is already running. The actor is never restarted: if it stops, the node exits.
     pub fn adopt(&self, actor: ActorCell, name: &'static str) {
         self.send(SupervisorMessage::Adopt(actor, name));
     }
@@ -136,7 +139,8 @@ impl Supervision {
         self.failure.get().map(String::as_str)
     }
 
-    /// Stops all remaining tasks, and the root. No task runs after this returns, unless it blocks its thread.
+    /// Stops all remaining tasks, and then the supervisor. When this returns, no task is running, except for one that blocks its
+    /// thread and so cannot be aborted.
     pub async fn stop(&self) {
         self.stop.cancel();
         // Wait for twice the stop timeout, because each task's actor waits for up to one stop timeout before it aborts its task.
@@ -243,22 +247,22 @@ fn fail(failure: &OnceLock<String>, stop: &CancellationToken, reason: String) {
     }
 }
 
-/// Runs one task.
+/// The actor that runs one supervised task, and fails if that task fails or ends unexpectedly.
 struct TaskActor;
 
 impl ractor::Message for SupervisorMessage {}
 
 impl ractor::Message for TaskMessage {}
 
-/// How a task's future ended.
+/// The message that tells a `TaskActor` that its task has ended, and with what result.
 enum TaskMessage {
     Ended(TaskResult),
 }
 
-/// A task that runs.
+/// The state of a `TaskActor`: the handles of its running task.
 struct Running {
     task: AbortHandle,
-    /// Reports the task's result to its actor, and then ends.
+    /// A helper task that waits for the supervised task to end, sends its result to the `TaskActor`, and then ends too.
     report: JoinHandle<()>,
     stop: CancellationToken,
 }

@@ -26,7 +26,7 @@ const _: () = assert!(TASK_RESTART_PAUSE_MAX_MS * (TASK_RESTARTS_MAX_COUNT as u6
 pub(super) struct Tasks<'a> {
     pub supervision: &'a Supervision,
     pub stop: &'a CancellationToken,
-    /// Stops the HTTP server. It is separate from `stop`, so that the server can end before the other tasks.
+    /// Cancelled to stop the HTTP server. It is separate from `stop`, so that the server can end before the other tasks.
     pub http_stop: &'a CancellationToken,
 }
 
@@ -36,7 +36,8 @@ impl Tasks<'_> {
         self.supervision.run(Task::vital(name, task));
     }
 
-    /// Like [`Self::serve`], for a task that is dropped when the node stops.
+    /// Runs a task whose failure makes the node exit. Unlike with [`Self::serve`], the task need not end by itself: it is
+    /// dropped when the node stops.
     pub fn vital(&self, name: &'static str, task: impl Future<Output = TaskResult> + Send + 'static) {
         let stop = self.stop.clone();
         self.serve(name, async move { stop.run_until_cancelled(task).await.unwrap_or(Ok(())) });
@@ -55,14 +56,15 @@ impl Tasks<'_> {
             let drained = drained.drop_guard();
             aspen_api::serve(port, api, http_stop).await;
             drop(drained);
-            // The supervisor would count a task that ends before the node stops as failed.
+            // Keep this task alive until the node stops, because the supervisor treats a task that ends earlier as failed.
             stop.cancelled().await;
             Ok(())
         };
         self.serve("http", serve);
     }
 
-    /// Runs a loop that never ends by itself, and starts it again if it does.
+    /// Runs `run` with a clone of `handle`, as a background task that should loop until the node stops. If the task returns or
+    /// panics, the supervisor restarts it. After too many restarts, the node exits.
     pub fn keep<H, R>(&self, name: &'static str, handle: &H, run: impl Fn(H) -> R + Send + Sync + 'static)
     where
         H: Clone + Send + Sync + 'static,
@@ -71,7 +73,8 @@ impl Tasks<'_> {
         self.keep_fallible(name, handle, move |handle| run(handle).boxed().map(Ok));
     }
 
-    /// Like [`Self::keep`], for a loop that can fail.
+    /// Runs a background loop that may return an error. As with [`Self::keep`], the supervisor restarts the loop if it ends, and
+    /// the node exits after too many restarts.
     pub fn keep_fallible<H, R>(
         &self,
         name: &'static str,

@@ -1,17 +1,17 @@
-//! Decides whether a node bootstraps a cluster by itself. Once such a node's cluster has other members, the node warns that
-//! losing its data directory would bootstrap a second cluster.
+//! Decides whether a node bootstraps a single-node cluster automatically. If such a node's cluster later gains members, the node
+//! logs a warning: if it lost its data directory, it would bootstrap a second cluster.
 
 use crate::config::Config;
 use crate::startup::raft::StartedRaft;
 
-/// Whether a node with this configuration bootstraps a cluster when it starts on an empty directory. `joins`
-/// is whether it has a ticket to join one with.
+/// Whether a node with this configuration bootstraps a single-node cluster when it starts with an empty data directory. `joins`
+/// is true if the node has a join ticket, in which case it never bootstraps.
 pub(crate) fn bootstraps_by_itself(config: &Config, joins: bool) -> bool {
     config.starts_alone() && !joins
 }
 
-/// Waits until the cluster has other members, and then warns that a lost data directory would bootstrap a
-/// second cluster.
+/// Waits until the cluster has more than one member, and then logs a warning. The warning says that this node would bootstrap a
+/// second cluster if it lost its data directory.
 pub(crate) async fn warn_once_there_are_others(StartedRaft { raft, consensus, .. }: StartedRaft) {
     consensus.await_roles(&raft, |roles| (roles.membership_config.nodes().count() > 1).then_some(())).await;
     tracing::warn!(

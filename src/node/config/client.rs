@@ -8,10 +8,10 @@ use serde::{Deserialize, Deserializer};
 
 use super::text_or::TextOr;
 
-/// A client in the settings.
+/// A client that the node's `client_keys` setting allows to connect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientSetting {
-    /// The key with which it runs `aspen connect`.
+    /// The public key with which the client authenticates when it runs `aspen connect`.
     pub public_key: PublicKey,
     pub(super) name: String,
     pub(super) rights: RightsForm,

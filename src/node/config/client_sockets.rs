@@ -13,7 +13,7 @@ use super::{Config, ConfigError, Loaded};
 pub struct ExtraAddr {
     /// Where the node listens.
     pub addr: SocketAddr,
-    /// Whether it has no TLS even if the node has a certificate.
+    /// Whether this address serves plain HTTP, even if the node has a TLS certificate. It is true if the entry begins with `http://`.
     pub is_plain: bool,
 }
 
@@ -44,13 +44,13 @@ impl TryFrom<String> for SocketMode {
 }
 
 impl Config {
-    /// The permissions of `unix_socket`.
+    /// Returns the file mode for `unix_socket`. The default is 0600, or 0660 if `unix_socket_group` is set.
     pub(crate) fn socket_mode(&self) -> u32 {
         let default = if self.unix_socket_group.is_some() { 0o660 } else { 0o600 };
         self.unix_socket_mode.map_or(default, |SocketMode(mode)| mode)
     }
 
-    /// Whether the TCP ports ask for a token or a certificate.
+    /// Whether clients on the TCP ports must present a bearer token or a client certificate.
     pub(super) fn authenticates_clients(&self) -> bool {
         self.client_ca.is_some() || self.http_token_path().is_some()
     }

@@ -1,4 +1,4 @@
-//! Where a setting came from, and what is wrong with one.
+//! `ConfigError`, which says why settings are invalid, and `Origin`, which says where a setting's value came from.
 
 use std::fmt;
 use std::io;
@@ -10,18 +10,18 @@ use bytesize::ByteSize;
 use super::NetworkProfile;
 use super::secret_file::SecretFileError;
 
-/// The layer that set a value, named so that the operator can find it.
+/// Where a setting's value came from, such as a flag or a file. Messages show it so that the operator can find the value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// No layer set the value.
+    /// The value is the built-in default.
     Default,
-    /// No layer set the value, and its default comes from the network profile.
+    /// The value is the default for this `network_profile`.
     Profile(NetworkProfile),
-    /// The environment variable of that name.
+    /// The environment variable with this name.
     Environment(String),
-    /// The file.
+    /// The configuration file at this path.
     File(PathBuf),
-    /// The flag, with its dashes.
+    /// The command-line flag with this name, including its leading dashes.
     Flag(String),
     /// The systemd credential with this name.
     Credential(&'static str),
@@ -52,7 +52,7 @@ pub enum ConfigError {
         /// The cause.
         source: io::Error,
     },
-    /// The file is not text.
+    /// The configuration file's bytes cannot be decoded as text.
     #[error("cannot read the configuration file {}: {source}", path.display())]
     Encoding {
         /// The file.
@@ -67,7 +67,7 @@ pub enum ConfigError {
         path: PathBuf,
         /// The line, from 1.
         line: usize,
-        /// The character, and what to do about it.
+        /// A message that names the lookalike character and says how to fix it.
         found: String,
         /// The parser's error.
         source: Box<toml::de::Error>,
@@ -89,7 +89,7 @@ pub enum ConfigError {
     SyntaxFile {
         /// The file.
         path: PathBuf,
-        /// Where and why.
+        /// The parser's error, with the position and the cause.
         source: toml::de::Error,
     },
     /// The file is a configuration file of etcd.
@@ -104,7 +104,8 @@ pub enum ConfigError {
     /// One of the etcd-compatible flags that were given contradicts the node's other settings.
     #[error("{0}")]
     EtcdFlags(&'static str),
-    /// A new node would start alone, although the environment describes a larger cluster.
+    /// A new node would start a single-node cluster, although `ETCD_INITIAL_CLUSTER` lists several members. Aspen does not use
+    /// that variable.
     #[error(
         "ETCD_INITIAL_CLUSTER lists {count} members, but it has no effect here, and this new node would start a cluster of one. Pass --initial-cluster HOST,HOST,HOST and --cluster-secret-file to all nodes, or unset the variable"
     )]
@@ -120,8 +121,8 @@ pub enum ConfigError {
     /// The file of the cluster secret cannot be used.
     #[error("cluster_secret_file cannot be used: {0}")]
     ClusterSecret(#[source] SecretFileError),
-    /// The cluster secret is short enough to be guessed, or has whitespace or non-ASCII characters, which editors may store
-    /// differently.
+    /// The cluster secret is too short to resist guessing, or contains whitespace or non-ASCII characters. Those characters are
+    /// refused because editors may save them differently.
     #[error(
         "the cluster secret in cluster_secret_file {} must be one line of {min_bytes} or more random ASCII characters without spaces. Generate one with `head -c 32 /dev/urandom | base64`, and copy it to all nodes",
         path.display()
@@ -132,16 +133,16 @@ pub enum ConfigError {
         /// The minimum length of a secret.
         min_bytes: usize,
     },
-    /// No such key.
+    /// The configuration names a setting that does not exist.
     #[error("unknown key '{key}', set by {origin}.{} Valid keys: {allowed}", did_you_mean(nearest))]
     UnknownKey {
         /// The key as it was written.
         key: String,
-        /// The layer that set it.
+        /// Where the key was set.
         origin: Origin,
-        /// The key that was likely meant.
+        /// A known key with a similar name, to suggest to the operator.
         nearest: Option<String>,
-        /// All keys that would be allowed there.
+        /// All valid keys, separated by commas.
         allowed: String,
     },
     /// A top-level setting was written below the heading of a TOML table, and so became a key of that table.
@@ -162,39 +163,39 @@ pub enum ConfigError {
     OutsideTable {
         /// The key, without its table.
         key: &'static str,
-        /// Its table.
+        /// The table that the key belongs in.
         table: &'static str,
         /// The file.
         path: PathBuf,
     },
-    /// A value that is not of its key's type.
+    /// A setting's value is invalid: it has the wrong type, is out of range, or conflicts with another setting.
     #[error("{key} = {value}, set by {origin}, is invalid: {reason}. Allowed: {allowed}")]
     BadValue {
         /// The key.
         key: &'static str,
-        /// Its value, shortened.
+        /// The invalid value, shortened for display.
         value: String,
-        /// The layer that set it.
+        /// Where the value was set.
         origin: Origin,
-        /// What is wrong with it.
+        /// What is wrong with the value.
         reason: String,
-        /// What is allowed.
+        /// A description of the allowed values.
         allowed: Box<str>,
     },
-    /// A table of keys was given a single value.
+    /// A name that must be a TOML table, such as `raft`, was given a value that is not a table.
     #[error(
         "'{table}', set by {origin}, must be a table. Write [{table}] on its own line, and its keys below it"
     )]
     NotATable {
         /// The table.
         table: String,
-        /// The layer that set it.
+        /// Where the value was set.
         origin: Origin,
     },
     /// An environment variable that is not valid UTF-8.
     #[error("environment variable {variable} is not valid UTF-8. Set it to text, or unset it")]
     NotUnicode {
-        /// Its name.
+        /// The variable's name.
         variable: String,
     },
     /// The HTTP address can be reached from other machines, but no token is configured. Anyone on the network could read and write.
@@ -207,7 +208,7 @@ pub enum ConfigError {
     TokenMissing {
         /// The address.
         http_addr: SocketAddr,
-        /// The layer that set it.
+        /// Where `http_addr` was set.
         origin: Origin,
     },
     /// A secret file that cannot be used.
@@ -215,7 +216,7 @@ pub enum ConfigError {
     SecretFile {
         /// The key that names the file.
         key: &'static str,
-        /// The layer that set it.
+        /// Where the file's path was set.
         origin: Origin,
         /// What is wrong with the file.
         source: SecretFileError,
@@ -235,7 +236,7 @@ pub enum ConfigError {
         user: String,
         /// The file.
         path: PathBuf,
-        /// What is wrong with its text.
+        /// Why the file's text is not a valid password.
         source: aspen_access::declared::PasswordError,
     },
     /// A line has a TOML syntax error. The error does not quote the line, because it may contain a password.
@@ -248,7 +249,8 @@ pub enum ConfigError {
         /// The parser's message.
         reason: String,
     },
-    /// A token that no HTTP header can carry.
+    /// The HTTP token file has more than two lines, or contains spaces or other characters that a bearer token in an HTTP header
+    /// cannot have.
     #[error(
         "http_token_file = {}, set by {origin}, holds a token that no HTTP header can carry. The file must \
          have one line of visible ASCII characters without spaces, or two such lines during a rotation. \
@@ -258,16 +260,16 @@ pub enum ConfigError {
     TokenNotVisible {
         /// The file.
         path: PathBuf,
-        /// The layer that set it.
+        /// Where the file's path was set.
         origin: Origin,
     },
-    /// A backend that this binary was built without.
+    /// `control_backend` is `hiqlite`, but this binary was built without that backend.
     #[error(
         "control_backend = \"hiqlite\", set by {origin}, is not built into this program. Set it to \"raft\", \
          or use a build with the feature `hiqlite`"
     )]
     BackendNotBuiltIn {
-        /// The layer that set it.
+        /// Where `control_backend` was set.
         origin: Origin,
     },
     /// A secret that Hiqlite needs is not configured.
@@ -276,26 +278,26 @@ pub enum ConfigError {
          the shared secret of the Hiqlite cluster"
     )]
     HiqliteSecretMissing {
-        /// The key.
+        /// The setting that should name the secret's file.
         key: &'static str,
-        /// The credential.
+        /// The name of the systemd credential that could supply the secret instead.
         credential: &'static str,
     },
-    /// A file of a secret of Hiqlite that cannot be used.
+    /// A Hiqlite secret file cannot be used.
     #[error("{key} cannot be used: {source}")]
     HiqliteSecret {
-        /// The key.
+        /// The setting that names the file.
         key: &'static str,
         /// What is wrong with the file.
         source: SecretFileError,
     },
-    /// A secret that Hiqlite does not accept.
+    /// A Hiqlite secret is too short, or has characters other than visible ASCII.
     #[error(
         "{key} = {} holds an invalid secret. It must be one line of {} or more visible ASCII characters without spaces",
         path.display(), HIQLITE_SECRET_MIN_BYTES
     )]
     HiqliteSecretUnfit {
-        /// The key.
+        /// The setting that names the file.
         key: &'static str,
         /// The file.
         path: PathBuf,

@@ -1,4 +1,4 @@
-//! etcd's flags that have a meaning here, translated to Aspen's settings.
+//! The etcd flags that `aspen-node` accepts, and their translation to Aspen's settings.
 
 use std::net::SocketAddr;
 
@@ -70,7 +70,8 @@ pub struct EtcdFlags {
 }
 
 impl EtcdFlags {
-    /// Returns each flag that was given, with the key of the Aspen setting that it sets, and that setting's value.
+    /// Translates the given etcd flags to Aspen's settings, as tuples of flag name, setting name and value. One flag may yield
+    /// several settings.
     pub(crate) fn settings(&self) -> impl Iterator<Item = (&'static str, &'static str, String)> {
         let urls = self.listen_client_urls.as_ref();
         let election = |factor: u64| self.election_timeout.map(|ms| (u64::from(ms) * factor).to_string());

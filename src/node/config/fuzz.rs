@@ -4,10 +4,9 @@ use std::path::Path;
 
 use super::{Config, ConfigError, Flags, Loaded, Sources, layers};
 
-/// Checks the text of a configuration file.
+/// Fuzzes configuration loading with `input` as the file's content. Returns whether the file was accepted.
 ///
-/// The text must be accepted, or refused with an error message. Accepted settings must print as a file with
-/// the same meaning.
+/// Loading must either succeed or return an error message. Accepted settings must print as a file that loads to the same settings.
 pub(crate) fn config_file(input: &[u8]) -> bool {
     let Ok(text) = aspen_client::text::decode(input) else { return false };
     let loaded = match load(&text) {
@@ -18,7 +17,7 @@ pub(crate) fn config_file(input: &[u8]) -> bool {
         }
     };
     let printed = loaded.render();
-    // Skip the round trip if the output has masked a password, because the original value cannot be read back.
+    // Skip reloading the printed settings if a password in them was masked as `***`, because they would not match the original.
     if printed.contains(":***@") {
         return true;
     }

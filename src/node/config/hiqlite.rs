@@ -10,7 +10,7 @@ use super::error::{ConfigError, HIQLITE_SECRET_MIN_BYTES};
 use super::secret_file::{self, Secret};
 use super::{Config, ControlBackend, Loaded, Storage};
 
-/// The names of the secrets among systemd's credentials. They must stay stable.
+/// The names of the systemd credentials that hold Hiqlite's two secrets. They must stay stable.
 const SECRET_RAFT_CREDENTIAL: &str = "hiqlite-secret-raft";
 const SECRET_API_CREDENTIAL: &str = "hiqlite-secret-api";
 
@@ -18,21 +18,21 @@ const SECRET_API_CREDENTIAL: &str = "hiqlite-secret-api";
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct HiqliteConfig {
-    /// Whether this process is a node of the cluster.
+    /// Whether this process is a node of the Hiqlite cluster, or only a client of it.
     pub mode: HiqliteMode,
-    /// Where an embedded node listens for the others.
+    /// The address on which an embedded Hiqlite node listens for Raft traffic from other nodes.
     #[serde(deserialize_with = "super::listen_addr::required")]
     pub raft_addr: SocketAddr,
-    /// Where it listens for clients and management.
+    /// The address on which an embedded Hiqlite node listens for client and management requests.
     #[serde(deserialize_with = "super::listen_addr::required")]
     pub api_addr: SocketAddr,
-    /// API addresses of a cluster that this process is a client of.
+    /// The API addresses of the Hiqlite cluster's nodes, to which this process connects in `remote` mode.
     pub nodes: Vec<String>,
     /// The file with the secret by which nodes authenticate each other.
     pub secret_raft_file: Option<PathBuf>,
     /// The file with the secret by which clients authenticate.
     pub secret_api_file: Option<PathBuf>,
-    /// How connections are protected.
+    /// Whether Hiqlite's connections use TLS, and whether certificates are verified.
     pub tls: HiqliteTls,
 }
 
@@ -40,9 +40,9 @@ pub struct HiqliteConfig {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum HiqliteMode {
-    /// It is a node.
+    /// The process runs a Hiqlite node itself.
     Embedded,
-    /// It is a client of a cluster that runs elsewhere.
+    /// The process is a client of a Hiqlite cluster that runs elsewhere.
     Remote,
 }
 
@@ -50,7 +50,7 @@ pub enum HiqliteMode {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum HiqliteTls {
-    /// Not at all.
+    /// Connections do not use TLS.
     Off,
     /// With certificates that are not verified. This protects against eavesdropping, but not against an
     /// active attacker.
@@ -60,9 +60,10 @@ pub enum HiqliteTls {
 }
 
 impl Config {
-    /// Reads the secret of the API from its file, or from a systemd credential.
+    /// Reads the secret with which clients authenticate to Hiqlite's API, from the configured file or a systemd credential.
     ///
     /// # Errors
+    ///
     /// If the secret is missing, unreadable or invalid.
     pub fn read_hiqlite_secret_api(&self) -> Result<Secret, ConfigError> {
         let file = &self.hiqlite.secret_api_file;
@@ -78,7 +79,7 @@ impl Config {
         self.read_hiqlite_secret("hiqlite.secret_raft_file", file, SECRET_RAFT_CREDENTIAL)
     }
 
-    /// The files of both secrets, if this backend is in use.
+    /// Returns the paths of the files with Hiqlite's API secret and Raft secret. It is empty unless the backend is Hiqlite.
     pub(super) fn hiqlite_secret_paths(&self) -> impl Iterator<Item = PathBuf> {
         let HiqliteConfig { secret_api_file, secret_raft_file, .. } = &self.hiqlite;
         [(secret_api_file, SECRET_API_CREDENTIAL), (secret_raft_file, SECRET_RAFT_CREDENTIAL)]
@@ -106,7 +107,8 @@ impl Config {
     }
 }
 
-/// Refuses settings of Hiqlite that no node could run with. It is not called for another backend.
+/// Validates the settings for the Hiqlite backend, and returns an error if a node could not run with them. It is called only if
+/// that backend is selected.
 pub(super) fn check(loaded: &Loaded) -> Result<(), ConfigError> {
     if !cfg!(feature = "hiqlite") {
         return Err(ConfigError::BackendNotBuiltIn { origin: loaded.origin("control_backend") });

@@ -10,7 +10,8 @@ use aspen_client::home::is_in_use;
 
 use super::{Config, ConfigError, Loaded};
 
-/// Replaces `~` in all paths.
+/// Replaces a leading `~` with `$HOME` in every path setting. A path stays unchanged if, taken literally, it names an existing
+/// file or a non-empty directory.
 pub(super) fn expand(loaded: &mut Loaded, environment: &[(OsString, OsString)]) -> Result<(), ConfigError> {
     let home = environment.iter().find(|(name, value)| name == "HOME" && !value.is_empty());
     let mut config = loaded.config.clone();
@@ -28,7 +29,8 @@ pub(super) fn expand(loaded: &mut Loaded, environment: &[(OsString, OsString)]) 
     Ok(())
 }
 
-/// A warning for each path that still begins with `~`.
+/// Returns a warning for each path that still begins with `~` after expansion. Such a path is taken literally, and is not in a
+/// home directory.
 pub(super) fn warnings(config: &Config) -> Vec<String> {
     let mut config = config.clone();
     let literal =

@@ -9,15 +9,15 @@ use super::error::{ConfigError, Origin};
 use super::secret_file::{self, Secret};
 use super::{Bootstrap, Config, ControlBackend, Loaded, Paths, Storage};
 
-/// The secret's name among systemd's credentials. It must stay stable.
+/// The name of the systemd credential that holds the cluster secret. It must stay stable.
 const CLUSTER_SECRET_CREDENTIAL: &str = "cluster-secret";
 
-/// The minimum length of a cluster secret: 128 random bits in hexadecimal. The secret must be this strong, because anyone who
-/// answers at one of the host names in `initial_cluster` can then test guesses offline.
+/// The minimum length of a cluster secret: enough for 128 random bits in hexadecimal. The secret must resist offline guessing,
+/// which is open to anyone who answers a node's connection to one of the hosts in `initial_cluster`.
 const CLUSTER_SECRET_MIN_BYTES: usize = 32;
 
 impl Config {
-    /// The names in `initial_cluster`, each with its port, sorted.
+    /// Returns the hosts in `initial_cluster`, sorted. A host without a port gets the port of `iroh_addr`.
     pub(crate) fn member_names(&self) -> Vec<HostName> {
         let parse = |text: &String| HostName::of_member(text, self.iroh_addr.port()).ok();
         let mut names: Vec<HostName> = self.initial_cluster.iter().filter_map(parse).collect();
@@ -25,12 +25,12 @@ impl Config {
         names
     }
 
-    /// Where the cluster secret is: in the configured file, or among systemd's credentials.
+    /// Returns the path of the cluster secret: the configured file, or else a systemd credential.
     pub(super) fn cluster_secret_path(&self) -> Option<PathBuf> {
         self.cluster_secret_file.clone().or_else(|| self.credential(CLUSTER_SECRET_CREDENTIAL))
     }
 
-    /// The cluster secret, if `initial_cluster` is set.
+    /// Reads and validates the secret that the nodes in `initial_cluster` share. Returns `None` if `initial_cluster` is empty.
     pub(crate) fn read_cluster_secret(&self) -> Result<Option<Secret>, ConfigError> {
         if self.initial_cluster.is_empty() {
             return Ok(None);
@@ -49,8 +49,8 @@ impl Config {
 pub(super) fn check(loaded: &Loaded) -> Result<(), ConfigError> {
     let config = &loaded.config;
     if config.initial_cluster.is_empty() {
-        // Refuse `cluster_secret_file` without `initial_cluster`. Without that list of hosts, a node that lost its data would
-        // start a cluster of one.
+        // Refuse `cluster_secret_file` without `initial_cluster`, because the secret alone is not enough to rejoin a cluster.
+        // Without the list of hosts, a node that lost its data would start a new single-node cluster.
         return match loaded.origin("cluster_secret_file") {
             Origin::Default => Ok(()),
             _ => Err(loaded.refused("cluster_secret_file", "initial_cluster is not set")),

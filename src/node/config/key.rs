@@ -1,4 +1,4 @@
-//! The declaration of one setting.
+//! `Key`, which declares one setting: its name, type, default, flags and documentation.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -11,21 +11,22 @@ pub(super) const GIB: u64 = 1 << 30;
 pub(super) const TIB: u64 = 1 << 40;
 pub(super) const DAY_S: u64 = 24 * 60 * 60;
 
-/// A setting.
+/// The declaration of one setting: its name, type, default, flags and documentation.
 #[derive(Debug)]
 pub struct Key {
-    /// Its name; keys of a table are written `table.key`.
+    /// The setting's name. A setting inside a TOML table is named `table.key`.
     pub name: &'static str,
-    /// Its type, and the range of a number.
+    /// The type of the setting's value. For a number, this includes the allowed range.
     pub(super) kind: Kind,
-    /// Its value if no layer sets it.
+    /// The setting's value if no flag, file or environment variable sets it.
     pub(super) default: Default,
-    /// Its valid values, as a phrase that follows "Allowed:". It may use `{min}` and `{max}`.
+    /// A description of the valid values, which error messages show after "Allowed:". It may contain the placeholders `{min}`
+    /// and `{max}`.
     pub(super) allowed: &'static str,
-    /// What it does, in sentences of Markdown.
+    /// What the setting does, in Markdown, for the reference documentation.
     pub description: &'static str,
-    /// The flags that set this key. Every top-level key has a flag. A key whose value is a list may have a second flag, which
-    /// gives one item at a time.
+    /// The command-line flags for this setting. Every top-level setting has one. A list setting may have two: one takes
+    /// comma-separated items, and the other takes one item at a time.
     pub(super) flags: [Option<Flag>; 2],
     /// Whether a change takes effect on SIGHUP, without a restart.
     pub reloadable: bool,
@@ -34,9 +35,9 @@ pub struct Key {
 /// A flag that sets a key.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Flag {
-    /// `--name VALUE`, `--name VALUE,...` for comma-separated items, or `--name` to set `true`.
+    /// The flag's syntax: `--name VALUE`, `--name VALUE,...` for comma-separated items, or just `--name` for a flag that sets `true`.
     pub usage: &'static str,
-    /// Its text in `--help`. It may use `{default}`, `{min}` and `{max}`.
+    /// The flag's text in `--help`. It may contain the placeholders `{default}`, `{min}` and `{max}`.
     pub help: &'static str,
 }
 
@@ -52,7 +53,7 @@ pub(super) enum Kind {
     Tables,
 }
 
-/// The value of a key that no layer sets.
+/// A setting's default, which applies if no flag, file or environment variable sets it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Default {
     /// The key has no default. `example` is a sample value, written in TOML.
@@ -63,7 +64,7 @@ pub(super) enum Default {
     Number(u64),
     EmptyList,
     No,
-    /// It depends on `network_profile`.
+    /// The default depends on the `network_profile` setting.
     Profile,
 }
 
@@ -102,7 +103,8 @@ impl Key {
         }
     }
 
-    /// Its valid values, as a phrase that follows "Allowed:".
+    /// Returns a description of the setting's valid values, which error messages show after "Allowed:". For a duration, it also
+    /// lists the accepted units.
     pub fn allowed(&self) -> String {
         let allowed = self.fill(self.allowed);
         if self.time_unit().is_none() {
@@ -128,12 +130,13 @@ impl Key {
         u64::try_from(nanos / unit).ok().filter(|_| nanos.is_multiple_of(unit))
     }
 
-    /// Its flags, such as `--data-dir`.
+    /// Returns the names of the setting's flags, such as `--data-dir`.
     pub fn flag_names(&self) -> Vec<String> {
         self.flags.iter().flatten().map(|flag| format!("--{}", flag.long())).collect()
     }
 
-    /// Replaces `{default}`, `{min}` and `{max}`.
+    /// Returns `text` with the placeholders `{default}`, `{min}` and `{max}` replaced by this setting's default and the ends of
+    /// its range.
     pub(super) fn fill(&self, text: &str) -> String {
         let text = match self.default {
             Default::Text(default) => text.replace("{default}", default),
@@ -144,8 +147,8 @@ impl Key {
         text.replace("{min}", &self.show(*range.start())).replace("{max}", &self.show(*range.end()))
     }
 
-    /// Formats a value of this key, followed by the same amount in a larger unit if that is a whole number, as in `1024 (1
-    /// KiB)`. The value's unit is taken from the suffix of the key's name.
+    /// Formats `number` for documentation, as in `1024 (1 KiB)`. The part in parentheses is added only if the number is an exact
+    /// multiple of a larger unit. The suffix of the key's name gives the number's own unit.
     fn show(&self, number: u64) -> String {
         let units: &[(u64, &str)] = match self.name.rsplit('_').next() {
             Some("bytes") => &[(TIB, "TiB"), (GIB, "GiB"), (MIB, "MiB"), (KIB, "KiB")],

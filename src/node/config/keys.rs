@@ -19,14 +19,16 @@ use crate::logging;
 /// rare, and a restart checks everything as well.
 const SCRUB_INTERVAL_S: u64 = 6 * 60 * 60;
 
-/// The highest election timeout that can be configured. After its leader fails, a cluster has no leader for this long.
+/// The highest election timeout that can be configured. It is limited because a cluster whose leader fails has no leader until
+/// the timeout expires.
 const ELECTION_MAX_TIMEOUT_MS: u64 = 60_000;
 
-/// Every setting, tables last, in the order in which they are printed.
+/// Every setting, in the order in which they are printed. Top-level settings come first, followed by those inside TOML tables
+/// such as `raft`.
 #[rustfmt::skip]
 pub const KEYS: &[Key] = &[
-    // The maximum is far below `u64::MAX`, because the cluster assigns each new ID above the highest that it has seen, and must
-    // never run out of IDs.
+    // The maximum is far below `u64::MAX` so that the cluster never runs out of IDs: each ID that it assigns is higher than
+    // every ID it has seen.
     Key::new("node_id", Kind::Number(1..=u32::MAX as u64), Default::Unset { example: "1" })
         .allows("a whole number from {min} to {max}")
         .description("The ID of this node in its cluster. An ID that the cluster assigns, when the node joins \
@@ -270,8 +272,8 @@ pub const KEYS: &[Key] = &[
         .flag("--healing on|off", "Whether a wiped, corrupt or rolled-back node returns by itself [default: \
             {default}]")
         .reloadable(),
-    // The pause doubles with each repeated healing, and only healings within the last hour are counted. With a higher maximum,
-    // the longest pause would exceed that hour.
+    // The maximum keeps the longest backoff within an hour. The backoff doubles each time that a machine rejoins automatically
+    // again, but only the rejoins of the last hour are counted.
     Key::new("healing_backoff_s", Kind::Number(0..=200), Default::Number(30))
         .allows("{min} to {max} seconds")
         .description("The pause before a machine replaces itself for the fourth time within an hour. It \
@@ -335,14 +337,14 @@ pub const KEYS: &[Key] = &[
             of up to 300 ms. Use `wan` for slower links, or for links that pause for seconds.")
         .flag("--network-profile lan|wan", "Default Raft timings: lan for round trips of up to 300 ms, wan \
             for slower links [default: {default}]"),
-    // The maximum is higher than the number of cores of large machines.
+    // The maximum is chosen to exceed the core count of even a large machine.
     Key::new("threads", Kind::Number(1..=1_024), Default::Unset { example: "4" })
         .allows("a whole number from {min} to {max}")
         .description("The number of threads that serve clients and peers. Disk I/O runs on further threads. \
             If it is not set, the node uses one thread with up to two cores, or else one for each core.")
         .flag("--threads N", "Number of threads that serve clients and peers [default: 1 with up to two \
             cores, or else one for each core]"),
-    // An interval below the minimum would keep an idle cluster busy.
+    // The minimum exists because more frequent heartbeats would keep even an idle cluster busy.
     Key::new("raft.heartbeat_interval_ms", Kind::Number(10..=ELECTION_MAX_TIMEOUT_MS), Default::Profile)
         .allows("{min} or more milliseconds")
         .description("The time between two heartbeats of the leader."),
@@ -355,7 +357,7 @@ pub const KEYS: &[Key] = &[
         .allows("milliseconds, more than election_timeout_min_ms and at most {max}")
         .description("The longest election timeout. A follower starts an election if it has not heard from \
             the leader for this time, or for up to twice as long if the leader's heartbeats were irregular."),
-    // The maximum is a month. To return to the old version after a longer time, restore a backup.
+    // The maximum delay is a month. An operator who needs to downgrade later than that can restore a backup instead.
     Key::new("raft.version_raised_after_ms", Kind::Number(0..=31 * DAY_S * 1_000),
             Default::Unset { example: "600000" })
         .allows("{min} to {max} milliseconds")
@@ -369,33 +371,33 @@ pub const KEYS: &[Key] = &[
             state waits longer: the number is multiplied by the state's size in units of 32 MiB, by ten at \
             most. With fewer than three voters, the node takes a snapshot first, and a large state also \
             waits until the log has outgrown the last one."),
-    // The minimum keeps snapshots rare, because each one copies all data. The maximum limits the log, which holds all bytes
-    // written between two snapshots.
+    // The minimum keeps snapshots rare, because each one copies all data. The maximum limits the size of the Raft log, which
+    // holds everything written between two snapshots.
     Key::new("raft.snapshot_every_bytes", Kind::Number(MIB..=16 * GIB), Default::Number(SNAPSHOT_EVERY_BYTES))
         .allows("{min} to {max} bytes")
         .description("The size of applied writes after which the node purges old log entries, however few \
             they are. With fewer than three voters, a large state waits longer."),
-    // The minimum holds the root pages of all tables several times over. A value above the maximum was probably given in the
-    // wrong unit.
+    // The minimum is enough to cache the root pages of all database tables several times over. The maximum catches values given
+    // in the wrong unit.
     Key::new("storage_options.cache_bytes", Kind::Number(MIB..=TIB), Default::Unset { example: "134217728" })
         .allows("{min} to {max} bytes")
         .description("The size of the page cache for `state.redb`. If it is not set, it follows the memory \
             limit, up to 256 MiB."),
-    // The minimum exists because each checkpoint costs an fsync. The maximum exists because a starting node replays all changes
-    // since the last checkpoint.
+    // The minimum limits the cost of checkpoints, each of which needs an fsync. The maximum limits startup time, because a
+    // starting node replays all changes since the last checkpoint.
     Key::new("storage_options.checkpoint_interval_ms", Kind::Number(100..=600_000),
             Default::Number(CHECKPOINT_INTERVAL_MS))
         .allows("{min} to {max} milliseconds")
         .description("The longest time between two durable checkpoints of the state. After a crash, the \
             node replays newer writes from its log, so this setting does not affect durability."),
-    // A single write could use up a reserve below the minimum. A value above the maximum was probably given in the wrong unit.
+    // The minimum ensures that a single write cannot use up the reserve. The maximum catches values given in the wrong unit.
     Key::new("storage_options.disk_reserve_bytes", Kind::Number(8 * MIB..=TIB),
             Default::Unset { example: "1073741824" })
         .allows("{min} to {max} bytes")
         .description("The disk space that is reserved for deletes and compaction. If less is free, writes \
             that add data are refused. If it is not set, the reserve is an eighth of the disk, from 16 MiB \
             to 1 GiB."),
-    // With a pause above the maximum, corruption would be found too late to repair it.
+    // The maximum ensures that scrubs run often enough to find corruption while it can still be repaired.
     Key::new("storage_options.scrub_interval_s", Kind::Number(1..=31 * DAY_S),
             Default::Number(SCRUB_INTERVAL_S))
         .allows("{min} to {max} seconds")
@@ -411,7 +413,7 @@ pub const KEYS: &[Key] = &[
         .allows("{min} to {max} seconds")
         .description("The time for which automatic compaction keeps all history, unless a disk is short of \
             space or `kv.history_revisions` is set."),
-    // The maximum is generous, because uploaded data may have to wait for a planned switchover.
+    // The maximum is generous, because a restore's uploaded data may sit uncommitted until a planned switchover.
     Key::new("kv.restore_idle_timeout_s", Kind::Number(1..=30 * DAY_S),
             Default::Number(RESTORE_IDLE_TIMEOUT_S))
         .allows("{min} to {max} seconds")
@@ -424,7 +426,7 @@ pub const KEYS: &[Key] = &[
             branches. The member that accepts a request enforces it, so use the same value on all members.")
         .flag("--max-txn-ops N", "Maximum number of operations in a transaction; sets kv.max_txn_ops \
             [default: {default}]"),
-    // A value below the minimum was probably given in the wrong unit.
+    // The minimum catches values given in the wrong unit.
     Key::new("kv.max_request_bytes", Kind::Number(KIB..=REQUEST_CEILING_BYTES as u64),
             Default::Number(REQUEST_MAX_BYTES as u64))
         .allows("{min} to {max} bytes")

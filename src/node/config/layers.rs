@@ -19,7 +19,7 @@ use super::key::{Default, Key, Kind};
 use super::keys::KEYS;
 use super::{CONFIG_FILE_MAX_BYTES, NetworkProfile, schema};
 
-/// What the names of all variables begin with.
+/// The prefix of all environment variables that hold Aspen's settings.
 const PREFIX: &str = "ASPEN_";
 
 const DEFAULTS: &str = "defaults";
@@ -54,7 +54,8 @@ impl Layer {
         }
     }
 
-    /// Returns where the value of `key` was set, given the figment metadata of the layer that supplied the value.
+    /// Returns where the setting `key` got its value, such as a flag or a file. `metadata` is figment's description of the layer
+    /// that supplied the value.
     pub fn origin(metadata: &Metadata, key: &Key) -> Origin {
         match (metadata.name.as_ref(), &metadata.source) {
             (PROFILE_LAN, _) => Origin::Profile(NetworkProfile::Lan),
@@ -81,7 +82,7 @@ impl Provider for Layer {
     }
 }
 
-/// The defaults that do not depend on the network profile.
+/// Returns the layer with the built-in defaults, except for those that depend on `network_profile`.
 pub(super) fn defaults() -> Layer {
     let mut layer = Layer::new(DEFAULTS);
     for key in KEYS {
@@ -119,8 +120,11 @@ pub(super) struct Environment {
     pub credentials_dir: Option<PathBuf>,
 }
 
-/// Reads the environment. An unknown name may be a typo, but is not an error: Kubernetes sets variables such
-/// as `ASPEN_SERVICE_HOST` in every container if a service is called `aspen`.
+/// Reads the settings from the `ASPEN_*` environment variables, along with the paths of the configuration file and the systemd
+/// credentials.
+///
+/// An unknown `ASPEN_*` variable is recorded for a warning, because it may be a typo. It is not an error, because Kubernetes
+/// sets variables such as `ASPEN_SERVICE_HOST` in every container if a service is called `aspen`.
 pub(super) fn environment(variables: &[(OsString, OsString)]) -> Result<Environment, ConfigError> {
     let mut environment = Environment {
         settings: Layer::new(ENVIRONMENT),
@@ -151,7 +155,7 @@ fn is_other(name: &OsStr) -> bool {
     schema::OTHER_VARIABLES.iter().any(|other| name == *other)
 }
 
-/// The known variable that an unknown one was likely meant to be.
+/// Returns the known environment variable whose name is most similar to the unknown `variable`, if one is close enough to suggest.
 fn nearest_variable(variable: &str) -> Option<String> {
     // Compare the names without `ASPEN_`, because the shared prefix would make all of them look similar.
     let own = |name: &str| name.trim_start_matches(PREFIX).to_owned();
@@ -181,7 +185,7 @@ fn typed(key: &Key, text: &str) -> Value {
     }
 }
 
-/// Reads the file.
+/// Reads and parses the TOML configuration file at `path`.
 pub(super) fn file(path: &Path) -> Result<Layer, ConfigError> {
     parse(path, &read_file(path)?)
 }
@@ -247,10 +251,11 @@ fn refuse_unknown(path: &Path, values: &Dict) -> Result<(), ConfigError> {
                     }
                 }
             }
-            // Accept a known top-level key. A name with a dot was quoted in the file, like `"kv.max_txn_ops"`. TOML does not
-            // treat that as a key of a table, so the last arm refuses it.
+            // Accept a known top-level key, but not a quoted name with a dot, such as `"kv.max_txn_ops"`. TOML does not read
+            // that as a key inside the table `kv`, so the last match arm refuses it.
             _ if schema::find(name).is_some() && !name.contains('.') => {}
-            // This name belongs to a table, but its value is not a table. That is refused later, when the value is read.
+            // This is the name of a settings table, such as `raft`, but its value is not a table. Let it pass here: it is
+            // refused later, when the settings are deserialized.
             _ if schema::is_table(name) => {}
             _ => {
                 return Err(
@@ -262,7 +267,8 @@ fn refuse_unknown(path: &Path, values: &Dict) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// The error for a setting that was written below the heading of a `table` to which it does not belong.
+/// Returns the error for a key `name` that was written under the TOML heading `table`, but belongs in another table or at the
+/// top level. Returns `None` if `name` is not recognized there either.
 pub(super) fn misplaced(path: &Path, table: &str, name: &str) -> Option<ConfigError> {
     outside_its_table(path, name).or_else(|| {
         let is_general = schema::find(name).is_some() || schema::is_table(name);
@@ -275,8 +281,8 @@ pub(super) fn misplaced(path: &Path, table: &str, name: &str) -> Option<ConfigEr
 }
 
 fn outside_its_table(path: &Path, name: &str) -> Option<ConfigError> {
-    // Do not suggest the table `hiqlite` for a bare name. Its keys are common words, such as `tls` and `nodes`, by which the
-    // operator usually means something else.
+    // Never suggest that a bare key belongs in the table `hiqlite`. That table's keys are common words, such as `tls` and
+    // `nodes`, so the operator probably meant something else.
     let is_meant = |&(table, key): &(&str, &str)| {
         (key == name && table != "hiqlite") || name == format!("{table}.{key}")
     };
@@ -294,7 +300,8 @@ fn unknown_in_file(path: &Path, key: String) -> ConfigError {
     }
 }
 
-/// Returns one layer for each of etcd's flags. A layer has the name of its flag, so that errors can show it.
+/// Returns one layer for each setting that the given etcd flags set. Each layer is named after its flag, so that errors can name
+/// the flag.
 pub(super) fn etcd_flags(flags: &Flags) -> impl Iterator<Item = Layer> {
     flags.etcd.settings().map(|(flag, name, text)| {
         let mut layer = Layer::new(flag);
@@ -303,7 +310,7 @@ pub(super) fn etcd_flags(flags: &Flags) -> impl Iterator<Item = Layer> {
     })
 }
 
-/// Returns the layer of Aspen's own flags.
+/// Returns a layer with the settings from Aspen's own command-line flags, as opposed to etcd's.
 pub(super) fn flags(flags: &Flags) -> Layer {
     let mut layer = Layer::new(FLAGS);
     for (key, values) in &flags.settings.values {

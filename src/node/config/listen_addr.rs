@@ -1,5 +1,5 @@
-//! Addresses to listen on. As in etcd, `localhost` is the only host name allowed, because any other name could resolve to a
-//! different interface at each start.
+//! Parses and compares the addresses that a node listens on. As in etcd, the only allowed host name is `localhost`, because any
+//! other name could resolve to a different interface at each start.
 
 use std::net::{AddrParseError, Ipv4Addr, SocketAddr};
 
@@ -10,7 +10,8 @@ pub(super) fn required<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Soc
     parse(&String::deserialize(deserializer)?).map_err(D::Error::custom)
 }
 
-/// Whether a listener that is bound to `addr` also accepts the connections to `other`, as a wildcard address on the same port does.
+/// Whether a listener that is bound to `addr` also accepts connections to `other`. That is so if the two are equal, or if `addr`
+/// is a wildcard address that includes `other` and has the same port.
 pub(super) fn covers(addr: SocketAddr, other: SocketAddr) -> bool {
     let is_wider = addr.ip().is_unspecified() && (addr.is_ipv6() || other.is_ipv4());
     addr == other || (is_wider && addr.port() == other.port())

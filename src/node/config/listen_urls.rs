@@ -1,4 +1,4 @@
-//! etcd's lists of URLs to listen on.
+//! Parses the URL lists of etcd's flags `--listen-client-urls` and `--listen-metrics-urls`.
 
 use std::net::SocketAddr;
 
@@ -40,8 +40,8 @@ impl ListenUrls {
         Ok(urls)
     }
 
-    /// Parses `--listen-metrics-urls` into the single address of the metrics port. A list of several addresses is refused,
-    /// instead of being replaced by a wildcard address.
+    /// Parses `--listen-metrics-urls`, which must come down to a single plain HTTP address. Several addresses are refused; they
+    /// are not merged into one wildcard address.
     pub(crate) fn parse_metrics(list: &str) -> Result<SocketAddr, &'static str> {
         let Self { tcp, socket } = Self::parse(list)?;
         match (&tcp[..], socket) {

@@ -9,9 +9,10 @@ use figment::Figment;
 
 use super::{ConfigError, bad_value, layers};
 
-/// The `data_dir` of a configuration file, or else that of the environment.
+/// Returns the `data_dir` that the configuration file sets, or else the one that the environment sets. Returns `None` if neither does.
 ///
 /// # Errors
+///
 /// If the file cannot be read or has an unknown key, or the value is not a path.
 pub fn configured_data_dir(
     file: &Path,

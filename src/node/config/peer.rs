@@ -14,17 +14,18 @@ use serde::{Deserialize, Deserializer};
 
 use super::text_or::TextOr;
 
-/// A peer in the settings.
+/// One entry of the `peers` setting, which describes another node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerSetting {
-    /// The node's ticket. `Sources::validate_peer` has checked it.
+    /// A peer given as a ticket: a string that encodes its ID, key and addresses. `Sources::validate_peer` has checked the string.
     Ticket(String),
-    /// A peer given as a table: its ID, key and addresses, its host names, and the name of its machine, if that is given.
+    /// A peer given as a TOML table. The fields are: the peer's ID, key and IP addresses; its host names; and its optional
+    /// machine name.
     Node(Peer, Vec<HostName>, Option<String>),
 }
 
 impl PeerSetting {
-    /// The node that it names.
+    /// Returns the peer's ID, key and addresses, parsing the entry if it is a ticket.
     pub(super) fn peer(&self) -> Result<Peer, ParseTicketError> {
         match self {
             Self::Ticket(ticket) => Ok(ticket.parse::<NodeTicket>()?.into()),
@@ -32,7 +33,7 @@ impl PeerSetting {
         }
     }
 
-    /// The host names among its addresses.
+    /// Returns the peer's addresses that were given as host names rather than IP addresses. A ticket has none.
     pub fn host_names(&self) -> &[HostName] {
         match self {
             Self::Ticket(_) => &[],
@@ -40,7 +41,7 @@ impl PeerSetting {
         }
     }
 
-    /// The declared name of its machine.
+    /// Returns the peer's machine name, if the entry is a table that sets `name`.
     pub fn name(&self) -> Option<&str> {
         match self {
             Self::Ticket(_) => None,
@@ -76,7 +77,7 @@ impl TryFrom<Table> for PeerSetting {
         }
         addresses.truncate(PEER_ADDRESSES_MAX_COUNT);
         names.truncate(PEER_ADDRESSES_MAX_COUNT);
-        // The node reports its HTTP address itself when it connects.
+        // Leave `http_addr` empty, because the peer reports its own HTTP address when it connects.
         let info = NodeInfo { public_key, addresses, relay_url, http_addr: None };
         Ok(Self::Node(Peer { node_id, info }, names, name))
     }

@@ -1,4 +1,5 @@
-//! Settings as text: valid TOML, with the layer that set each value beside it.
+//! Formats settings for output and for error messages. The full listing is valid TOML, with a comment beside each value that
+//! says where it was set.
 
 use std::fmt::Write;
 
@@ -11,8 +12,8 @@ use super::key::{Key, Kind};
 use super::keys::KEYS;
 
 impl Loaded {
-    /// Renders every setting as TOML, each with the layer that set it. The result is a configuration file with the same meaning,
-    /// except that passwords in URLs are replaced by `***`.
+    /// Renders every setting as TOML, with a comment that says where its value was set. The result is an equivalent
+    /// configuration file, except that passwords in URLs are replaced by `***`.
     pub fn render(&self) -> String {
         let mut text = String::from("# The effective settings, each with its source.\n");
         let mut open_table = "";
@@ -50,8 +51,8 @@ impl Loaded {
     }
 }
 
-/// Hides the passwords in a value's URLs. The tables of users and roles are left unchanged, because their key
-/// prefixes may look like URLs.
+/// Returns `value` for display, with the passwords in its URLs masked. The `users` and `roles` tables are returned unchanged,
+/// because a key prefix in them may look like a URL.
 fn shown(key: &Key, value: &Value) -> Value {
     match value {
         _ if key.kind == Kind::Tables => value.clone(),
@@ -60,8 +61,8 @@ fn shown(key: &Key, value: &Value) -> Value {
         {
             printable::address_without_password(text).into()
         }
-        // These addresses are not validated if another backend is in use, so they may contain passwords. Join the items before
-        // hiding the passwords, because an environment variable is split at every comma, even inside a password.
+        // Mask passwords in `hiqlite.nodes` too: the list is not validated if another backend is in use, so it may contain some.
+        // Join the items first, because an environment variable is split at every comma, even one inside a password.
         Value::Array(_, items) if key.name == "hiqlite.nodes" => {
             let list = items.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(",");
             let hidden = printable::address_without_password(&list);
@@ -75,7 +76,8 @@ fn shown(key: &Key, value: &Value) -> Value {
     }
 }
 
-/// Removes the passwords that occur in `value` from `text`, which is the message that says why the value is refused.
+/// Removes passwords from an error message. `text` is the message, which says why `value` is invalid and may quote the passwords
+/// in `value`.
 pub(super) fn reason(text: String, value: &Value) -> String {
     match value {
         Value::String(_, given) => printable::without_passwords_of(&text, given),
@@ -90,9 +92,9 @@ pub(super) fn reason(text: String, value: &Value) -> String {
     }
 }
 
-/// A value as TOML writes it.
+/// Formats a value in TOML syntax, or as JSON if TOML cannot represent it.
 pub(super) fn toml(value: &Value) -> String {
-    // The conversion can fail, because TOML cannot represent integers of 2^63 or more.
+    // Fall back to JSON if the conversion fails, as it does for integers of 2^63 or more, which TOML cannot represent.
     toml::Value::try_from(value)
         .map_or_else(|_| serde_json::to_string(value).unwrap_or_default(), |value| value.to_string())
 }

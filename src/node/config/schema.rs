@@ -3,8 +3,8 @@
 use super::key::Key;
 use super::keys::KEYS;
 
-/// Variables that begin with `ASPEN_` but are not settings: the path of the configuration file, and those
-/// that the command line client reads.
+/// The environment variables that begin with `ASPEN_` but are not node settings. `ASPEN_CONFIG` names the configuration file,
+/// and the others belong to the command-line client.
 pub(super) const OTHER_VARIABLES: &[&str] = &[
     "ASPEN_CONFIG",
     "ASPEN_ADDR",
@@ -21,7 +21,7 @@ pub(super) const OTHER_VARIABLES: &[&str] = &[
     "ASPEN_S3_VIRTUAL_HOST",
 ];
 
-/// The key of that name.
+/// Returns the declaration of the setting with this name, if there is one.
 pub(super) fn find(name: &str) -> Option<&'static Key> {
     KEYS.iter().find(|key| key.name == name)
 }
@@ -31,15 +31,16 @@ pub(super) fn find_parent(path: &str) -> Option<&'static Key> {
     path.rsplit_once('.').and_then(|(parent, _)| find(parent).or_else(|| find_parent(parent)))
 }
 
-/// Whether a table of settings has this name.
+/// Whether `name` is a TOML table that groups settings, such as `raft`.
 pub(super) fn is_table(name: &str) -> bool {
     KEYS.iter().any(|key| key.name.split_once('.').is_some_and(|(table, _)| table == name))
 }
 
-/// The candidate that an unknown name was likely meant to be.
+/// Returns the candidate that is most similar to the unknown `name`, for a "did you mean" hint. Returns `None` if no candidate
+/// is similar enough.
 pub(super) fn nearest(name: &str, candidates: &[String]) -> Option<String> {
-    /// The similarity that a name needs in order to be suggested. Above this score, two names share most of their letters in the
-    /// same order. Below it, suggestions mislead.
+    /// The Jaro similarity that a candidate must exceed to be suggested. Above this score, two names share most of their letters
+    /// in the same order. Suggestions with lower scores would mislead.
     const ALIKE: f64 = 0.8;
     let alike = |candidate: &&String| strsim::jaro(name, candidate);
     candidates

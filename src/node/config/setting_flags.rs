@@ -1,16 +1,16 @@
-//! Builds clap's arguments for the flags that the table of settings declares.
+//! Generates clap arguments for the flags that are declared in `KEYS`, the table of all settings.
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 
 use super::key::{Flag, Key, Kind};
 use super::keys::KEYS;
 
-/// The values given on the command line for the flags of settings, and for `--join`.
+/// The command-line values for the node's settings, plus the value of `--join`.
 #[derive(Clone, Debug, Default)]
 pub struct SettingFlags {
     /// Each setting with the values that were given for its flags. Only a setting that is a list can have more than one value.
     pub(super) values: Vec<(&'static Key, Vec<String>)>,
-    /// The value of `--join`. A join ticket is a secret, so it is not a setting.
+    /// The join ticket given with `--join`. It is kept apart from the settings because it is a secret.
     pub(super) join: Option<String>,
 }
 
@@ -64,8 +64,8 @@ fn join() -> Arg {
     )
 }
 
-/// Refuses an empty ticket, which is what a failed `$(aspen ticket new)` gives. Without a ticket, the node
-/// would bootstrap a cluster of its own.
+/// Refuses a blank value for `--join`, which is what `$(aspen ticket new)` expands to if that command fails. If it were
+/// accepted, the node would have no join ticket and would bootstrap a cluster of its own.
 fn not_blank(ticket: &str) -> Result<String, &'static str> {
     if ticket.trim().is_empty() {
         return Err(

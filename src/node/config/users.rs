@@ -17,25 +17,25 @@ use super::{Config, ConfigError, ControlBackend, Loaded, secret_file};
 /// Longest name that the store accepts for a user or a role.
 const NAME_MAX_BYTES: usize = 256;
 
-/// One table of `users`.
+/// One user's entry in the `users` setting.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct UserSetting {
-    /// The file with its password, or the name of a systemd credential.
+    /// The path of the file with the user's password, or the name of a systemd credential that holds it.
     pub password_file: Option<PathBuf>,
-    /// The names of its roles.
+    /// The names of the user's roles.
     pub roles: BTreeSet<String>,
 }
 
-/// One table of `roles`.
+/// One role's entry in the `roles` setting.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RoleSetting {
-    /// The prefixes that it may read.
+    /// The key prefixes that the role may read.
     pub read: BTreeSet<String>,
-    /// The prefixes that it may write.
+    /// The key prefixes that the role may write.
     pub write: BTreeSet<String>,
-    /// The prefixes that it may read and write.
+    /// The key prefixes that the role may read and write.
     pub read_write: BTreeSet<String>,
 }
 
@@ -46,8 +46,8 @@ impl RoleSetting {
 }
 
 impl Config {
-    /// Returns the declared users and roles, with the passwords read from their files. A user whose password is missing is
-    /// skipped and does not stop the node from starting, because the cluster may need this node's vote. This function blocks.
+    /// Returns the configured users and roles, and reads each user's password file. A user whose password file is missing or
+    /// empty is skipped. That is not an error, because the cluster may need this node to start and vote. This function blocks.
     pub(crate) fn read_users(&self) -> Result<Declared, ConfigError> {
         let mut declared = Declared { enables_auth: self.auth_enabled, ..Declared::default() };
         for (name, RoleSetting { read, write, read_write }) in &self.roles {
@@ -76,8 +76,8 @@ impl Config {
         Some(path.to_str().and_then(|name| self.credential(name)).unwrap_or_else(|| path.clone()))
     }
 
-    /// Reads a user's password. Returns `None` if the file is missing or empty. A systemd unit may get an empty file in place of
-    /// a missing credential.
+    /// Reads a user's password. Returns `None` if the file is missing or empty. An empty file counts as missing, because a
+    /// systemd unit may get one in place of a missing credential.
     fn read_password(&self, user: &str, path: &Path) -> Result<Option<Password>, ConfigError> {
         let user = user.to_owned();
         match secret_file::read(path, self.credentials_dir.as_deref()) {

@@ -43,8 +43,8 @@ pub(super) fn check(
     check_secret_key(loaded)
 }
 
-/// Refuses to start a new cluster of one if `ETCD_INITIAL_CLUSTER` lists several members, because the operator then expects a
-/// larger cluster.
+/// Returns an error if a new node would start a single-node cluster although `ETCD_INITIAL_CLUSTER` lists several members. Aspen
+/// does not use that variable, but it shows that the operator expects a larger cluster.
 fn check_etcd_cluster(loaded: &Loaded) -> Result<(), ConfigError> {
     let config = &loaded.config;
     let count = loaded.etcd_variables.member_count;
@@ -95,7 +95,8 @@ fn check_relay(loaded: &Loaded) -> Result<(), ConfigError> {
                           such as http://192.0.2.1:4602";
             return Err(loaded.refused("serve_relay", reason));
         }
-        // A scope ID is valid only on this machine, and cannot be part of a URL.
+        // Without `iroh_relay`, the relay's URL is built from this address. So refuse an IPv6 scope ID, which is valid only on
+        // this machine and cannot be part of a URL.
         if matches!(addr, SocketAddr::V6(addr) if addr.scope_id() != 0) && names_none {
             let reason = "an IPv6 address with a scope is valid only on this machine, so set iroh_relay to the \
                           URL at which other nodes reach the relay";
@@ -134,10 +135,10 @@ fn check_text(loaded: &Loaded, validate_peer: fn(&str) -> Result<(), String>) ->
     check_clients(config).map_err(|reason| loaded.refused("client_keys", reason))
 }
 
-/// Checks that a machine's name is valid. The name is shown in tables and logs. Commands accept it too, but they would read a
-/// numeric name as a node ID.
+/// Checks that a machine name is a single word, without commas, and is not too long. The name is shown in tables and logs. It
+/// must not be a number, because commands that accept a name would read it as a node ID.
 fn check_name(name: Option<&str>) -> Result<(), String> {
-    /// The longest name in DNS.
+    /// The longest machine name, which equals the maximum length of a DNS name.
     const NAME_MAX_BYTES: usize = 253;
     let Some(name) = name else { return Ok(()) };
     let has_separator = name.contains(|c: char| c.is_whitespace() || c.is_control() || c == ',');
@@ -212,7 +213,7 @@ fn check_http(loaded: &Loaded) -> Result<(), ConfigError> {
         _ => {}
     }
     let Some(path) = loaded.config.http_token_path() else {
-        // An IPv4 loopback address may be written in its IPv6 form.
+        // `to_canonical` makes an IPv4 loopback address count as loopback even in its IPv6 form (`::ffff:127.0.0.1`).
         if !http_addr.ip().to_canonical().is_loopback() && client_ca.is_none() {
             return Err(ConfigError::TokenMissing {
                 http_addr: *http_addr,
@@ -259,7 +260,7 @@ fn check_range(loaded: &Loaded, key: &Key) -> Result<(), ConfigError> {
 }
 
 impl Loaded {
-    /// The layer that set a key.
+    /// Returns where the setting `key` got its value, such as a flag or a file.
     pub(crate) fn origin(&self, key: &str) -> Origin {
         self.values.get(key).map_or(Origin::Default, |(_, origin)| origin.clone())
     }

@@ -6,8 +6,8 @@ use aspen_service::maintenance::compactor::HISTORY_MIN_AGE_S;
 use super::{Config, home, secret_file};
 
 impl Config {
-    /// Returns warnings about settings, paths and secret files that probably do not do what the operator
-    /// meant. It blocks.
+    /// Returns warnings about settings, paths and secret files that probably do not do what the operator meant. This function
+    /// blocks on file I/O.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = home::warnings(self);
         warnings.extend(self.secret_warnings());

@@ -1,4 +1,4 @@
-//! The hosts and the secret by which nodes find each other.
+//! `InitialCluster`: the configured host names at which nodes find each other, and the secret that they share.
 
 use aspen_transport::network::address_book::host_names::HostName;
 use aspen_transport::peer::bootstrap::by_name::caller::PolledName;
@@ -6,10 +6,10 @@ use aspen_transport::peer::bootstrap::by_name::secret::ClusterSecret;
 
 use crate::config::{Config, ConfigError};
 
-/// The settings `initial_cluster` and `cluster_secret_file`.
+/// The parsed hosts of the setting `initial_cluster`, with the secret that was read from `cluster_secret_file`.
 #[derive(Clone)]
 pub(crate) struct InitialCluster {
-    /// The names, sorted.
+    /// The hosts in `initial_cluster`, each with its port, sorted.
     pub(crate) names: Vec<HostName>,
     pub(crate) secret: ClusterSecret,
 }

@@ -1,4 +1,5 @@
-//! The calls that the entry driver makes to other nodes in the same way whether or not this node's Raft has started.
+//! The network calls with which the entry driver finds and joins this node's cluster. They are used both before and after this
+//! node's Raft has started.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,9 +26,9 @@ use super::{Driver, Node, blocking, lock, poll};
 use crate::declaration::InitialCluster;
 use crate::error::NodeError;
 
-/// The least time that a running node's probe of the other nodes takes if it finds no leader. The pause is measured with
-/// `idle_pause`, so it grows while the node is busy. It is shorter than the pause between two applications for a new ID, so it
-/// delays only a busy node.
+/// The minimum duration of a running node's probe (its search for cluster members) if the probe finds no leader. The wait uses
+/// `idle_pause`, so it gets longer while the node is busy. An idle node is not slowed down, because it already pauses longer
+/// than this between two requests for a new node ID.
 const FUTILE_PROBE_PAUSE: Duration = Duration::from_millis(400);
 
 impl Driver<'_> {
@@ -38,8 +39,8 @@ impl Driver<'_> {
         }
     }
 
-    /// Returns the client that calls nodes by their host names, or `None` if a reload has just removed
-    /// `initial_cluster`.
+    /// Returns a client for calling the hosts in `initial_cluster`, which authenticates with the cluster secret. Returns `None`
+    /// if a configuration reload has just removed `initial_cluster`.
     fn caller(&self, endpoint: &NodeEndpoint) -> Option<Caller> {
         Some(Caller::new(endpoint, self.settings.borrow().names.as_ref()?.secret.clone()))
     }
@@ -48,8 +49,8 @@ impl Driver<'_> {
         let Node::Starting(node) = self.node else {
             return Ok(Event::Polled(self.standings(names).await?, BTreeSet::new()));
         };
-        // Create the metadata without an ID now. A later start without `initial_cluster` then cannot
-        // bootstrap a cluster of one.
+        // Call `incarnation` for its side effect: it creates the metadata, still without a node ID. That keeps a later start
+        // without `initial_cluster` from bootstrapping a single-node cluster.
         node.incarnation()?;
         Ok(Event::Polled(self.standings(names).await?, node.take_dialed()))
     }
@@ -145,7 +146,8 @@ impl Driver<'_> {
         Ok(Event::Probed(found, blocking(move || markers::read(&RealDisk, &dir)).await))
     }
 
-    /// Returns the nodes that are found under the host names in the settings `peers` and `initial_cluster`.
+    /// Resolves the host names in the settings `peers` and `initial_cluster`, and returns the key and addresses of each node
+    /// found there.
     async fn nodes_at_host_names(&self) -> Result<Vec<NodeInfo>, NodeError> {
         let settings = self.settings.borrow().clone();
         let mut hosts = Vec::new();

@@ -1,4 +1,4 @@
-//! Resolves a host name, and asks each node there for its affiliation: whether it is a member of a cluster.
+//! Resolves a host name, and asks each node at that host whether it belongs to a cluster. The answer is called the node's affiliation.
 
 use aspen_membership::bootstrap::by_name::{Polled, Reached};
 use aspen_model::NodeInfo;

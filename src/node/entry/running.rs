@@ -1,4 +1,4 @@
-//! The part of the entry driver for a node whose Raft is running. The driver carries out the actions that keep this machine in
+//! Carries out the entry state machine's actions while the node's Raft is running. These actions keep this machine a member of
 //! its cluster.
 
 use std::future::pending;
@@ -25,19 +25,20 @@ use crate::declaration::MemberSettings;
 use crate::error::NodeError;
 use crate::restart::Restart;
 
-/// A node whose Raft runs.
+/// The handles that the entry driver needs to act on a node whose Raft is running.
 #[derive(Clone)]
 pub(crate) struct Running {
     pub dialer: Dialer,
     pub raft: RaftHandle,
     pub bootstrap: StaticBootstrap,
     pub tickets: NameTickets,
-    /// Shows what the node waits for. It is `None` if the node may bootstrap a cluster by itself.
+    /// The status message that tells the operator what the node is waiting for. It is `None` if the node may bootstrap a cluster
+    /// by itself.
     pub progress: Option<BootstrapStatus>,
 }
 
-/// Drives the state machine that keeps a running node in its cluster. Runs until it is dropped, or until the
-/// node must exit.
+/// Drives the state machine that keeps a running node in its cluster. Runs until this future is dropped, or until the state
+/// machine fails. If the state machine asks for a restart, the request is passed on to `restart`.
 pub(crate) async fn keep_member(
     node: Running,
     settings: watch::Receiver<MemberSettings>,
@@ -127,8 +128,9 @@ impl Running {
         Ok(())
     }
 
-    /// Returns the nodes that this node can ask to add it to the cluster. The members named in the join ticket come first,
-    /// beginning with the one that answered most recently.
+    /// Returns the nodes that this node can ask to add it to the cluster: all nodes in the address book and in `of_ticket`.
+    /// `of_ticket` lists the join ticket's members, beginning with the one that answered most recently. They come first in the
+    /// result, in that order.
     pub(super) fn known_members(&self, of_ticket: &[Peer]) -> Vec<Peer> {
         let mut members = self.dialer.book().all();
         let known: Vec<PublicKey> = members.iter().map(|peer| peer.info.public_key).collect();
@@ -168,8 +170,8 @@ impl Running {
         self.tickets.cluster.bootstrap(cluster_id, others).await.map_err(|error| error.to_string())
     }
 
-    /// Applies the current `initial_cluster`, which a reload can change, to the address book and the name
-    /// server.
+    /// Applies the current `initial_cluster` setting, which a reload can change. It updates the host names in the address book,
+    /// and replaces the `NameServer` that answers nodes calling this one by host name.
     pub(super) fn follow_names(&self, settings: &watch::Receiver<MemberSettings>, servers: &NameServers) {
         let in_force = settings.borrow().clone();
         self.resolve_names(&in_force);
@@ -203,8 +205,8 @@ impl Running {
         Ok(Answer::Admitted(secret))
     }
 
-    /// Publishes which member's key was recorded for each host name in `initial_cluster`: to the leader in this node's reports,
-    /// and to the transport's address book.
+    /// Publishes the recorded mapping from the host names in `initial_cluster` to members' keys. The mapping goes into this
+    /// node's reports to the leader, and into the transport's address book.
     fn publish_names(&self, settings: &MemberSettings) {
         settings.declare(&self.tickets.metadata, self.replica());
         self.resolve_names(settings);

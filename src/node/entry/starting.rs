@@ -1,5 +1,5 @@
-//! The part of the entry driver that runs before Raft starts. It has a data directory that is locked but not yet opened, and a
-//! temporary network endpoint without a node ID.
+//! Carries out the entry state machine's actions before Raft starts. At that stage the data directory is locked but not yet
+//! opened, and other nodes are contacted through a temporary network endpoint without a node ID.
 //!
 //! The endpoint is bound only when it is first needed, so a node that is already a member starts without binding it.
 
@@ -43,7 +43,7 @@ use crate::os::systemd;
 /// Capacity of the in-memory disk that holds the temporary endpoint's metadata.
 const METADATA_MAX_BYTES: u64 = 16 * 1024 * 1024;
 
-/// A node whose Raft does not run yet.
+/// The state that the entry driver needs before Raft starts, to obtain a node ID or to repair the node's data.
 pub(crate) struct Starting {
     settings: MemberSettings,
     key: PublicKey,
@@ -51,27 +51,29 @@ pub(crate) struct Starting {
     disk: Arc<dyn Disk>,
     has_metadata: bool,
     incarnation: OnceLock<u64>,
-    /// The error that has ended the last start.
+    /// The error with which the node's previous run failed, if any.
     failure: Option<String>,
     plan: Mutex<Option<Plan>>,
-    /// The last committed entry that was found when the data directory was examined after a failure.
+    /// The position of the last committed log entry. It is set when `examine` inspects the data directory after a failure.
     pub(super) committed: Mutex<Option<Position>>,
-    /// The corruption that was repaired.
+    /// A description of the corruption that `repair` has fixed. It is set only after a successful repair.
     repaired: OnceLock<String>,
     for_endpoint: EndpointSettings,
     book: AddressBook,
-    /// The endpoint, and the task that answers its callers.
+    /// The temporary network endpoint, and the task that serves its incoming connections. Both are created on first use.
     port: OnceCell<(Arc<NodeEndpoint>, AbortOnDropHandle<()>)>,
     relay: OnceLock<AbortOnDropHandle<()>>,
     servers: NameServers,
-    /// The host names under which other nodes have dialed this node since it last polled the hosts in `initial_cluster`.
+    /// The host names by which other nodes have called this node. The set is emptied each time that this node polls the hosts in
+    /// `initial_cluster`.
     dialed: Arc<Mutex<BTreeSet<String>>>,
     status: BootstrapStatus,
     waiting: OnceLock<AbortOnDropHandle<()>>,
 }
 
 impl Starting {
-    /// Prepares a node whose Raft has not started yet. `ticket` is the join ticket from the settings.
+    /// Creates the driver's state for a node whose Raft has not started yet. The network endpoint is not bound yet. `ticket` is
+    /// the join ticket from the settings.
     pub fn new(
         settings: &MemberSettings,
         identity: &Identity,
@@ -93,7 +95,8 @@ impl Starting {
             committed: Mutex::default(),
             repaired: OnceLock::new(),
             for_endpoint: endpoint_settings(config, identity, reach, config.http_addr, AccessList::default()),
-            // This endpoint takes no part in Raft, so the IDs in its address book only distinguish the nodes.
+            // The node ID is a placeholder. This temporary endpoint takes no part in Raft, so the IDs in its address book only
+            // need to be distinct.
             book: AddressBook::new(NodeId(u64::MAX), key),
             port: OnceCell::new(),
             relay: OnceLock::new(),
@@ -104,11 +107,14 @@ impl Starting {
         })
     }
 
-    /// Tries to make the node usable again after its last start ended with `failure`, or after its key has changed. It repairs
-    /// the data, or asks the cluster for a new ID. Returns a description of the corruption that it repaired, if any.
+    /// Tries to make the node usable again after its previous run ended with `failure`, or after its key has changed. This
+    /// either repairs the data, or asks the cluster for a new node ID. Returns a description of the corruption that was
+    /// repaired, if any.
     ///
     /// # Errors
-    /// `failure` itself if it cannot be healed, and [`NodeError::Restart`] once the machine has a new ID.
+    ///
+    /// `NodeError::TaskFailed` with the text of `failure`, if the node cannot be healed. [`NodeError::Restart`] once the machine
+    /// has a new ID.
     pub async fn heal(mut self: Box<Self>, failure: Option<String>) -> Result<Option<String>, NodeError> {
         self.failure.clone_from(&failure);
         let directory = Metadata::read_only(self.dir()).ok().flatten().as_ref().map(facts::directory);
@@ -124,8 +130,8 @@ impl Starting {
         }
     }
 
-    /// Obtains a node ID from the cluster, if the data directory needs the cluster to assign one. Returns the join ticket, if
-    /// any, with which the node later asks to be added as a member.
+    /// Obtains a node ID from the cluster, if this node still needs one assigned. Returns the join ticket, if any, with which
+    /// the node later asks to be added as a member.
     pub async fn settle(mut self: Box<Self>) -> Result<Option<JoinTicket>, NodeError> {
         let (directory, stored) = match self.has_metadata.then(|| self.open()).transpose()? {
             Some(metadata) => (Some(facts::directory(&metadata)), stored_ticket(&metadata)?),
@@ -154,7 +160,7 @@ impl Starting {
         &self.settings.config.data_dir
     }
 
-    /// Opens the metadata, or creates it without an ID.
+    /// Opens the node's metadata. If there is none yet, creates it without a node ID.
     fn open(&self) -> Result<Metadata, NodeError> {
         Ok(Metadata::open_unnamed(&*self.disk, self.dir(), self.key)?)
     }
@@ -169,8 +175,8 @@ impl Starting {
     pub(super) fn store(&self, record: Record) -> Result<(), NodeError> {
         match record {
             Record::Id(node_id, cluster_id, members) => {
-                // Create an empty log first. Once the directory belongs to a cluster, a missing log counts as
-                // lost.
+                // Create an empty log before storing the ID. Once the directory belongs to a cluster, a missing log is treated
+                // as data loss.
                 drop(DiskLog::open_on(self.disk.clone(), &self.dir().join(LOG_DIR), Arc::default())?);
                 Ok(self.open()?.name(node_id, cluster_id, &members)?)
             }
@@ -225,7 +231,8 @@ impl Starting {
     pub(super) fn show(&self, state: State, message: &str) {
         self.status.set_message(&state.label(message));
         match state {
-            // Presenting a join ticket has a timeout, so only show the status, and let systemd's start job wait for the outcome.
+            // While the node is redeeming a join ticket, only update systemd's status text, without reporting readiness. This
+            // step has a timeout, so `systemctl start` can wait for its outcome.
             State::Redeeming => systemd::show(&self.status.message()),
             _ => {
                 self.waiting.get_or_init(|| spawn(systemd::keep_waiting(self.status.clone())));
@@ -253,9 +260,11 @@ impl Starting {
         }
     }
 
-    /// Starts the relay that this node is configured to serve, because the other members may need it to form a quorum. The relay
-    /// can keep its port: a node that has applied for a new ID restarts before it runs Raft, so this process never binds the
-    /// port again.
+    /// Starts this node's relay server early, if one is configured and not yet running. The other members may need the relay to
+    /// form a quorum.
+    ///
+    /// The relay never has to release its port for the regular startup. A node that has applied for a new ID restarts before it
+    /// runs Raft, so this process never binds the port a second time.
     pub(super) fn serve_relay(&self, endpoint: &Arc<NodeEndpoint>) -> Result<(), NodeError> {
         if self.relay.get().is_none()
             && let Some(listener) = listen_for_relay(&self.settings.config)?
@@ -266,8 +275,9 @@ impl Starting {
         Ok(())
     }
 
-    /// Sets the answer that nodes get when they call this one by host name and ask whether it belongs to a cluster. With `None`,
-    /// such calls are rejected. To replace one answer with another, first set it to `None`.
+    /// Sets how this node answers other nodes that call it by host name to ask whether it belongs to a cluster. With `None`,
+    /// such calls are rejected. A new `Some` is ignored while an answer is already set, so pass `None` first to replace an
+    /// answer.
     pub(super) fn answer_with(&self, affiliation: Option<Affiliation>) {
         if affiliation.is_some() == self.servers.borrow().is_some() {
             return;

@@ -9,7 +9,8 @@ use tracing_subscriber::fmt::format::{DefaultFields, Format, Json, JsonFields, W
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
-/// Formats the message and the fields of events and spans as text. The rest of the line keeps its colours.
+/// Formats the message and fields of log events and spans as text, with control characters escaped and passwords hidden. The
+/// rest of the line is not escaped, so it keeps its colours.
 pub(super) struct EscapedFields;
 
 impl<'writer> FormatFields<'writer> for EscapedFields {
@@ -20,7 +21,7 @@ impl<'writer> FormatFields<'writer> for EscapedFields {
     }
 }
 
-/// Formats an event as JSON.
+/// Formats a log event as JSON, with control characters escaped and passwords hidden.
 pub(super) struct EscapedJson(pub Format<Json>);
 
 impl<S: Subscriber + for<'span> LookupSpan<'span>> FormatEvent<S, JsonFields> for EscapedJson {

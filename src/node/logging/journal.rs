@@ -21,16 +21,17 @@ use super::writer::Writer;
 /// The prefix of each field's name in the journal.
 const PREFIX: &str = "ASPEN";
 
-/// The two fields that every line has, the node ID and the term. It is `None` until they are known.
+/// The node ID and the Raft term, as the names and values of two fields that are added to every journal line. It is `None` until
+/// they are known.
 type Common = Option<[(&'static str, u64); 2]>;
 
-/// Writes to the journal. Clones share everything.
+/// A tracing layer that sends log events to systemd's journal. Clones share the same socket, writer thread and fields.
 #[derive(Clone, derive_more::Debug)]
 #[debug("Journal")]
 pub(super) struct Journal {
     writer: Arc<Writer>,
     common: Arc<Mutex<Common>>,
-    /// Only the writer's thread takes this lock.
+    /// The connection to journald. Only the log writer's thread takes this lock.
     socket: Arc<Mutex<Socket>>,
 }
 
@@ -59,7 +60,7 @@ impl<S: Subscriber> Layer<S> for Journal {
     }
 }
 
-/// A copy of an event.
+/// An owned copy of a log event, which can be passed to the log writer's thread.
 struct Line {
     metadata: &'static Metadata<'static>,
     common: Common,

@@ -1,9 +1,10 @@
 //! Keeps the newest warnings and errors in memory for troubleshooting.
 //!
-//! It must never keep more than an event's message, because the other fields may hold anything.
+//! Of an event's fields, only the message may be kept, because the other fields may hold anything.
 //!
 //! # Invariants
-//! Only the newest `RECENT_PROBLEMS_MAX_COUNT` problems are kept, each with the first `RECENT_PROBLEM_MAX_BYTES` of its message.
+//!
+//! At most `RECENT_PROBLEMS_MAX_COUNT` events are kept, and each message is truncated to `RECENT_PROBLEM_MAX_BYTES`.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -25,18 +26,18 @@ pub struct Problem {
     pub at_ms: u64,
     /// `warn` or `error`.
     pub level: &'static str,
-    /// The module that it is from.
+    /// The event's tracing target, usually the path of the module that logged it.
     pub target: String,
     /// The event's message.
     pub message: String,
 }
 
-/// The newest problems. Clones share them.
+/// A tracing layer that keeps the most recent warnings and errors in memory. Clones share the same list.
 #[derive(Clone, Debug, Default)]
 pub struct RecentProblems(Arc<Mutex<VecDeque<Problem>>>);
 
 impl RecentProblems {
-    /// All that are kept, the oldest first.
+    /// Returns the stored warnings and errors, oldest first.
     pub fn all(&self) -> Vec<Problem> {
         self.lock().iter().cloned().collect()
     }

@@ -13,8 +13,8 @@ use std::collections::BTreeSet;
 
 use tracing::level_filters::LevelFilter;
 
-/// Each row has a module's path in release 0.1.4, and the paths that it had in earlier releases. A submodule without a row of
-/// its own is renamed along with its parent.
+/// The module renames up to release 0.1.4, used to translate old log filters. Each row has a module's path in 0.1.4, followed by
+/// its earlier paths. A submodule without a row of its own is renamed along with its parent.
 const MODULES: &[(&str, &[&str])] = &[
     ("aspen_access", &["aspen_node::access"]),
     ("aspen_access::open_files", &["aspen::node::open_files", "aspen_node::open_files"]),
@@ -155,9 +155,10 @@ const MODULES: &[(&str, &[&str])] = &[
     ("aspen_transport::wire::mux", &["aspen::transport::numbered", "aspen_node::transport::numbered"]),
 ];
 
-/// The modules that log and that have moved since release 0.1.4. Each row has today's path, and the module's earlier paths from
-/// release 0.1.4 on. When such a module moves, add a row. If it already has one, put the new path first, and add the old path to
-/// the list.
+/// The module renames since release 0.1.4, used to translate old log filters. Only modules that log are listed. Each row has the
+/// current path, followed by the earlier paths from 0.1.4 on.
+///
+/// When a module that logs moves, add a row. If it already has one, put the new path first, and add the old path to the list.
 const MOVED_MODULES: Modules<'static> = &[
     ("aspen_raft::consensus::checked_network", &["aspen_raft::consensus::timed_network"]),
     ("aspen_service", &["aspen_raft::service"]),
@@ -206,7 +207,7 @@ type Modules<'a> = &'a [(&'a str, &'a [&'a str])];
 /// One directive of a filter, such as `aspen_store=debug`. A directive that is only a level, such as `info`, has an empty target.
 struct Directive<'a> {
     target: &'a str,
-    /// What follows the target, such as `=debug` or `[{peer}]=trace`.
+    /// The part of the directive after the target, such as `=debug` or `[{peer}]=trace`.
     rest: String,
 }
 
@@ -220,8 +221,8 @@ impl<'a> Directive<'a> {
     }
 }
 
-/// Returns `filter` with additional directives, so that targets written as the module paths of earlier releases select the same
-/// code under today's paths.
+/// Makes a log filter work even if it names modules by their paths in earlier releases. Returns `filter` with extra directives
+/// that select the same code under its current paths.
 pub(super) fn translate(filter: &str) -> String {
     translate_by(MODULES, MOVED_MODULES, filter)
 }
@@ -267,14 +268,16 @@ fn later_name(modules: Modules<'_>, target: &str) -> String {
         .map_or_else(|| target.to_owned(), |(today, below)| format!("{today}{below}"))
 }
 
-/// Returns the earlier paths that the table `modules` lists for `target`, followed by `target` itself.
+/// Returns all paths that the module `target` has had according to the rename table `modules`: the earlier paths first, then
+/// `target` itself.
 fn names_of(modules: Modules<'_>, target: &str) -> Vec<String> {
     let rows = modules.iter().filter_map(|&(today, earlier)| Some((earlier, target.strip_prefix(today)?)));
     let (earlier, below) = rows.min_by_key(|(_, below)| below.len()).unwrap_or_default();
     earlier.iter().map(|name| format!("{name}{below}")).chain([target.to_owned()]).collect()
 }
 
-/// Returns the directive that matches any of a module's `names` most specifically. If several match equally well, the last one wins.
+/// Returns the directive that is the most specific match for a module. `names` are all the paths that the module has had. If
+/// several directives match equally well, the last one wins.
 fn closest<'a, 'b>(directives: &'a [Directive<'b>], names: &[String]) -> Option<&'a Directive<'b>> {
     let matches = directives.iter().filter_map(|directive| {
         let unmatched =

@@ -9,23 +9,23 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
-/// The most time in each second that all callers together may spend waiting for their lines to be written. It is far below an
+/// The total time per second that logging callers may spend blocked, waiting for their lines to be written. It is far below an
 /// election timeout.
 const WAIT_PER_SECOND: Duration = Duration::from_millis(200);
 
 /// How long an exiting process waits for the queued lines to be written.
 const FLUSH_WAIT: Duration = Duration::from_secs(3);
 
-/// The pause before `flush` tries again to add its request to a full queue.
+/// The pause before `flush` retries if the log queue is full.
 const FLUSH_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The most lines that can be queued while the output is stalled.
 const QUEUE_MAX_LINES: usize = 4_096;
 
-/// The queue of this process's log.
+/// The queue of log lines for the writer thread. It is global so that `flush` can reach it.
 static QUEUE: OnceLock<SyncSender<Line>> = OnceLock::new();
 
-/// Waits a few seconds at most until the queued lines are written.
+/// Blocks until the queued log lines are written, but for at most `FLUSH_WAIT`.
 pub fn flush() {
     let Some(queue) = QUEUE.get() else { return };
     let deadline = Instant::now() + FLUSH_WAIT;
@@ -56,14 +56,14 @@ struct Backlog {
     dropped_lines: AtomicU64,
 }
 
-/// The time that callers have waited in the current second.
+/// How long callers have been blocked on log writes in the current one-second window. `WAIT_PER_SECOND` limits this time.
 struct Waited {
     since: Instant,
     time: Duration,
 }
 
-/// The handle through which callers send lines to the thread. As a [`Write`] it writes to stderr, and each
-/// write is one line.
+/// A handle that passes log lines to the writer thread. Its [`Write`] implementation sends them to stderr, and treats each write
+/// as one line.
 pub(super) struct Writer {
     queue: SyncSender<Line>,
     backlog: Arc<Backlog>,
@@ -81,7 +81,8 @@ impl Writer {
         Ok(Arc::new(writer))
     }
 
-    /// Queues `write`, a function that writes one line, to run on the writer's thread.
+    /// Runs `write`, a function that writes one log line, on the writer thread. This waits for the write, unless the output is
+    /// stalled or `WAIT_PER_SECOND` is used up. If the queue is full, the line is dropped and counted.
     pub(super) fn line(&self, write: impl FnOnce() + Send + 'static) {
         let Some(written) = enqueue(&self.queue, write) else {
             self.backlog.dropped_lines.fetch_add(1, Relaxed);
@@ -110,7 +111,7 @@ impl Writer {
 impl Write for &Writer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let line = bytes.to_vec();
-        // A failure of stderr cannot be reported anywhere.
+        // Ignore a failed write to stderr, because there is nowhere to report it.
         self.line(move || drop(io::stderr().write_all(&line)));
         Ok(bytes.len())
     }
@@ -128,8 +129,8 @@ fn drain(lines: &Receiver<Line>, backlog: &Backlog) {
         }
         let dropped = backlog.dropped_lines.swap(0, Relaxed);
         if dropped > 0 {
-            // Mark the output as stalled, so that the warning below does not wait to be written. It goes through the queue like
-            // any other line, and this thread would be waiting for itself.
+            // Mark the output as stalled, so that logging the warning below does not block. The warning is queued for this very
+            // thread, which would otherwise wait for itself.
             backlog.is_stalled.store(true, Relaxed);
             tracing::warn!(
                 "dropped {dropped} log lines because the log output was blocked: check the process or file that receives the log"

@@ -14,24 +14,25 @@ use serde::{Deserialize, Serialize};
 
 use crate::data_dir::DataDirError;
 
-/// The file's name. It must stay stable.
+/// The name of the file in the data directory that records a node's in-memory runs. It must stay stable.
 pub(super) const RECORD_FILE: &str = "in-memory";
 
-/// The format of the file. A newer one is refused.
+/// The format version of the `in-memory` file. A file with any other version is refused.
 const FORMAT: u32 = 1;
 
-/// The content of the file. It must stay stable.
+/// The content of the `in-memory` file, which records a node's earlier in-memory runs. Its JSON format must stay stable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) format: u32,
-    /// Whether the last start was in memory.
+    /// Whether the node's most recent start used in-memory storage.
     pub(super) is_in_memory: bool,
     /// The node IDs under which this node ran in memory while its cluster had other members.
     pub(super) former_ids: BTreeSet<NodeId>,
 }
 
 impl Record {
-    /// Reads the record. A directory in which no node has run in memory has an empty one.
+    /// Reads the `in-memory` file in `dir`. Returns an empty record if the file does not exist, which means that no node has run
+    /// in memory there.
     pub(super) fn read(dir: &Path) -> Result<Self, DataDirError> {
         let path = dir.join(RECORD_FILE);
         let bytes = match fs::read(&path) {

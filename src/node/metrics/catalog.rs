@@ -30,13 +30,13 @@ impl Kind {
 /// The description of a metric.
 #[derive(Clone, Copy, Debug)]
 pub struct Metric {
-    /// Its name.
+    /// The metric's name.
     pub name: &'static str,
-    /// Its type.
+    /// The metric's type.
     pub kind: Kind,
     /// The names of its labels.
     pub labels: &'static [&'static str],
-    /// What it measures, without a final period.
+    /// The metric's help text, which says what it measures. It has no final period.
     pub help: &'static str,
 }
 
@@ -58,7 +58,7 @@ const fn histogram(name: &'static str, help: &'static str) -> Metric {
     Metric { name, kind: Kind::Histogram, labels: &[], help }
 }
 
-/// The metrics of the registry, in groups with a title.
+/// All metrics in the registry, as pairs of a group title and that group's metrics.
 pub const GROUPS: &[(&str, &[Metric])] = &[
     ("Client requests", REQUESTS),
     ("Node", NODE),

@@ -1,10 +1,11 @@
-//! Repeats metrics under the names that etcd's dashboards and alerts use.
+//! Exports copies of Aspen's metrics under etcd's metric names, so that etcd's dashboards and alerts work.
 //!
 //! The copies are made from the rendered Prometheus text, so they add no work to client requests, and always equal their source.
-//! Never list a name if etcd's metric of that name measures something else. `docs/reference/metrics.md` says which names are
+//! Add an etcd name only if etcd's metric measures the same thing as Aspen's. `docs/reference/metrics.md` says which names are
 //! left out.
 
-/// Pairs of a metric's name in etcd and the Aspen series that it copies. The Aspen series may be selected by at most one label.
+/// Pairs of an etcd metric name and the Aspen series that is copied under that name. The Aspen series may have a selector with
+/// at most one label, such as `{file="log"}`.
 pub const NAMES: &[(&str, &str)] = &[
     ("etcd_server_has_leader", "aspen_raft_has_leader"),
     ("etcd_server_is_leader", "aspen_raft_is_leader"),
@@ -31,8 +32,7 @@ fn copy(page: &str, alias: &str, source: &str) -> Option<String> {
     let (name, label) = split_labels(source);
     let mut family = page.split_once(&format!("# TYPE {name} "))?.1.lines();
     let kind = match family.next()? {
-        // Export such a gauge as untyped. etcd has gauges whose names end in `_total`, but Prometheus reserves that suffix for
-        // counters.
+        // Export a gauge as untyped if its etcd name ends in `_total`, because Prometheus reserves that suffix for counters.
         "gauge" if alias.ends_with("_total") => "untyped",
         kind => kind,
     };
@@ -48,7 +48,7 @@ fn copy(page: &str, alias: &str, source: &str) -> Option<String> {
     Some(format!("# HELP {alias} The same as {source}\n# TYPE {alias} {kind}\n{samples}"))
 }
 
-/// Splits `name{labels}`, where the braces may be missing.
+/// Splits `name{labels}` into the name and the labels. Without braces, the labels are empty.
 fn split_labels(series: &str) -> (&str, &str) {
     series.trim_end_matches('}').split_once('{').unwrap_or((series, ""))
 }

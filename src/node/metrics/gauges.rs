@@ -17,11 +17,12 @@ pub(crate) const PUBLISH_INTERVAL_MS: u64 = 2_000;
 /// The pause between two runs of the checks of `aspen doctor`, whose results are published as gauges.
 const DIAGNOSIS_INTERVAL_MS: u64 = 10_000;
 
-/// The periodic checks of `aspen doctor` reuse a member's report that another task has fetched, if it is at most this old.
+/// The maximum age of a cached member status report that the periodic `aspen doctor` checks reuse. Other tasks fetch the same
+/// reports, so a recent one need not be fetched again.
 const REPORT_MAX_AGE_MS: u64 = 500;
 
-/// The codes of the findings of `aspen doctor` that have alerts. Their series exist from the node's start. The series of any
-/// other finding exists only from its first occurrence.
+/// The `aspen doctor` finding codes for which there are Prometheus alerts. Their `aspen_cluster_findings` series are created at
+/// 0 when the node starts. The series for any other code is created when that finding first occurs.
 const ALERTED_CODES: &[&str] = &[
     "hashes_differ",
     "member_diverged",
@@ -36,14 +37,14 @@ const ALERTED_CODES: &[&str] = &[
     "other_cluster",
 ];
 
-/// Pause between two searches for a newer backup, each of which may read the entire audit log.
+/// The pause between two lookups of the latest backup's time. Each lookup may read the entire audit log.
 const BACKUP_SEARCH_INTERVAL_MS: u64 = 5_000;
 
-/// Keeps the time of the last stored backup in a gauge. It comes from the replicated audit log, so all members report the
-/// same time, also after a restart. Runs until it is dropped.
+/// Periodically sets the gauge that shows when the last backup was stored, until this future is dropped. The time comes from the
+/// replicated audit log, so all members report the same time, even after a restart.
 pub(crate) async fn keep_last_backup(audit: AuditLog) {
-    // `ChainProgress` sets this gauge when a backup chain reports its progress. Create the series now, so that it exists before
-    // the first report.
+    // Create this gauge now, so that it exists from the start. `ChainProgress` sets it later, when a backup chain (a backup and
+    // the changes since) reports its progress.
     metrics::gauge!("aspen_backup_chain_timestamp_seconds").increment(0);
     loop {
         if let Some(last_ms) = audit.last_backup_ms().await {
@@ -53,7 +54,8 @@ pub(crate) async fn keep_last_backup(audit: AuditLog) {
     }
 }
 
-/// Keeps the result of `aspen doctor` in gauges. Runs until it is dropped.
+/// Periodically runs the checks of `aspen doctor`, until this future is dropped. Publishes as gauges whether the cluster is
+/// fault tolerant, and the number of findings for each code.
 pub(crate) async fn keep_fault_tolerance(agents: Arc<dyn NodeAgents>) {
     let gauge = metrics::gauge!("aspen_cluster_is_fault_tolerant");
     let mut counts: BTreeMap<String, u32> =
@@ -71,7 +73,7 @@ pub(crate) async fn keep_fault_tolerance(agents: Arc<dyn NodeAgents>) {
     }
 }
 
-/// Sets the gauges.
+/// Updates the gauges for the node, Raft and the store with their current values.
 pub(crate) fn publish(raft: &RaftHandle, reader: &StateReader, status: &ClusterStatus) {
     let raft = observe::metrics(raft);
     // Raft keeps reporting its last leader until a new one is elected. So ignore that leader if the node's status says that

@@ -8,7 +8,7 @@ use rustix::process::{Resource, getrlimit};
 use super::catalog::{self, Metric};
 use crate::os::memory::bytes_in;
 
-/// The process as the kernel sees it.
+/// A reading of this process's resident memory, CPU time and number of open files.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Process {
     resident_bytes: u64,
@@ -17,7 +17,7 @@ pub(super) struct Process {
 }
 
 impl Process {
-    /// Reads `/proc`, which does not block. Returns `None` if it is not available.
+    /// Reads this process's resource usage from `/proc`, which does not block. Returns `None` if `/proc` is not available.
     pub(super) fn read() -> Option<Self> {
         Some(Self {
             resident_bytes: bytes_in(&fs::read_to_string("/proc/self/status").ok()?, "VmRSS:")?,
@@ -26,7 +26,7 @@ impl Process {
         })
     }
 
-    /// Appends the metrics under the names that Prometheus' own libraries use.
+    /// Appends the process metrics to `text` in the Prometheus text format, under the names that Prometheus' own client libraries use.
     pub(super) fn render(&self, text: &mut String, started_at_s: f64, uptime_s: f64) {
         let Self { resident_bytes, cpu_s, open_fds } = self;
         let max_fds = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
@@ -46,12 +46,13 @@ impl Process {
 }
 
 fn cpu_s(stat: &str) -> Option<f64> {
-    /// The unit of CPU times in `/proc`. The kernel's interface fixes it, whatever the kernel's own tick
-    /// rate.
+    /// The clock ticks per second in which `/proc` reports CPU times. The kernel's interface fixes this value, whatever the
+    /// kernel's own tick rate.
     const TICKS_PER_SECOND: f64 = 100.0;
-    /// The index of the user time among the fields after the process name. The system time follows it.
+    /// The index of the user CPU time in `/proc/self/stat`, counted from the first field after the process name. The system CPU
+    /// time is the next field.
     const USER_TIME_FIELD: usize = 11;
-    // The name is in parentheses and may itself hold spaces and parentheses.
+    // Skip the process name by splitting at the last `)`. The name is in parentheses, and may itself contain spaces and parentheses.
     let (_, fields) = stat.rsplit_once(')')?;
     let mut ticks = fields.split_whitespace().skip(USER_TIME_FIELD).map(str::parse::<f64>);
     let (user, system) = (ticks.next()?.ok()?, ticks.next()?.ok()?);

@@ -16,7 +16,7 @@ pub(super) enum JoinsBy {
     Ticket,
 }
 
-/// Returns the steps that replace a node whose log can no longer be trusted.
+/// Returns instructions for the operator on how to replace a node whose Raft log can no longer be trusted.
 pub(super) fn replacement(dir: &Path, report: &Report, joins_by: JoinsBy) -> String {
     let id = report.node_id.map_or("NAME".to_owned(), |id| id.to_string());
     // The suggested `mv` needs the directory's own name, without a trailing slash. If the path has no final name or is a
@@ -46,7 +46,7 @@ pub(super) fn replacement(dir: &Path, report: &Report, joins_by: JoinsBy) -> Str
     )
 }
 
-/// Returns the steps that follow a recovery.
+/// Returns the instructions that the operator follows after `recover` has made this node the only member of a new cluster.
 pub(super) fn new_cluster(plan: &RecoveryPlan, recovered: &Recovered, joins_by: JoinsBy) -> String {
     let Recovered { cluster_id, log_id } = recovered;
     let id = plan.node_id;

@@ -1,9 +1,8 @@
-//! Switches to the owner of a stopped node's data directory before working in it.
+//! Makes root switch to the user who owns a stopped node's data directory, before working in that directory.
 //!
-//! Root runs `verify`, `repair` and `recover` on a directory that the node can write to. An attacker who
-//! controls the node can leave symbolic or hard links there, and swap them at any moment. Root would then
-//! read, truncate or change the owner of their targets. So root becomes the owner before it touches anything
-//! in the directory.
+//! This prevents link attacks when root runs `verify`, `repair` or `recover`. An attacker who controls the node can leave
+//! symbolic or hard links in the directory, and swap them at any moment. Root would then read, truncate or change the owner of
+//! their targets. So the process drops its privileges before it touches anything in the directory.
 
 use std::fs::File;
 use std::io;
@@ -12,15 +11,16 @@ use std::path::Path;
 
 use crate::data_dir::{DataDirError, find};
 
-/// Makes a directory the working directory, and switches from root to the directory's owner. The path may
-/// lead through directories that the owner may not enter, such as `/var/lib/private`, so the caller must use
-/// relative paths afterwards.
+/// Makes `path` the working directory. If the process runs as root, it then switches to the user who owns that directory. The
+/// caller must use relative paths afterwards, because that user may have no access to a parent directory such as
+/// `/var/lib/private`.
 ///
-/// Only the calling thread, and those that it starts later, change their user. It must be called before there are
-/// others.
+/// Call this before any other thread starts. Only the calling thread, and threads that it starts later, change their user.
 ///
 /// # Errors
-/// [`DataDirError`], if there is no such directory, or the process cannot switch to its owner.
+///
+/// [`DataDirError`], if there is no such directory, or the process cannot switch to its owner. Root also refuses a directory
+/// that it owns but that other users can write to.
 pub(crate) fn enter(path: &Path) -> Result<File, DataDirError> {
     let dir = find(path)?;
     let failed = |source: io::Error| DataDirError::of(path, source);

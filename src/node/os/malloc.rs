@@ -1,22 +1,23 @@
-//! How many heaps the C library's allocator keeps.
+//! Tunes glibc's allocator, mainly by limiting its number of heaps (arenas).
 //!
-//! glibc gives threads heaps of their own, up to eight for each core, and free memory in one heap is of no
-//! use to the others. A node's pages are read by one thread and freed by another, so the heaps fragment:
-//! without a limit, a minute of load makes a node hold twice what it uses, and it keeps growing.
+//! By default glibc gives threads their own heaps, up to eight per core, and memory that is free in one heap cannot be used by
+//! the others. In a node, one thread reads a database page and another frees it, so the heaps fragment. Without a limit, a node
+//! holds twice the memory that it uses after a minute of load, and keeps growing.
 
-/// The most heaps of the C library's allocator in one process.
+/// The most heaps (arenas) that glibc's allocator may create in this process.
 #[cfg(target_env = "gnu")]
 const MEMORY_ARENAS_MAX_COUNT: i32 = 4;
 
-/// If the process may use less memory than this, the allocator gets only one heap. A defragmentation fills the store's caches,
-/// and each heap can then retain as much memory as two caches take. Four heaps would therefore take about all the memory for
-/// which the caches were sized.
+/// If the process's memory limit is below this, glibc's allocator gets only one heap. Database defragmentation fills the store's
+/// caches, and each heap can then retain as much memory as two caches take. With four heaps, that would use up nearly the entire
+/// limit for which the caches were sized.
 #[cfg(target_env = "gnu")]
 const SEVERAL_ARENAS_MIN_BYTES: u64 = 2 * aspen_store::memory::AMPLE_BYTES;
 
-/// glibc's mmap threshold: a block of at least this size goes back to the kernel when it is freed. By default glibc raises the
-/// threshold up to 32 MiB. Each Argon2 password hash can then leave a hole of 19 MiB in the heap, which is too small for the
-/// aligned block of the next hash.
+/// glibc's mmap threshold: a block of at least this size goes back to the kernel when it is freed.
+///
+/// It is fixed so that the 19 MiB block of an Argon2 password hash stays out of the heap. By default glibc raises the threshold
+/// up to 32 MiB. Each hash can then leave a hole in the heap that is too small for the next hash's aligned block.
 #[cfg(target_env = "gnu")]
 const MAPPED_MIN_BYTES: i32 = 8 * 1024 * 1024;
 
@@ -25,8 +26,8 @@ const MAPPED_MIN_BYTES: i32 = 8 * 1024 * 1024;
 #[cfg(target_env = "gnu")]
 const SCARCE_MAPPED_MIN_BYTES: i32 = 256 * 1024;
 
-/// Limits the number of heaps. It must be called while the process has one thread, because a heap that exists
-/// is never removed.
+/// Limits the number of glibc's allocator heaps, and sets its thresholds for returning memory to the kernel. Call this while the
+/// process still has only one thread, because a heap is never removed once it exists.
 pub fn limit_heaps() {
     #[cfg(target_env = "gnu")]
     for (parameter, value) in settings(super::memory::limit_bytes()) {
@@ -42,7 +43,7 @@ fn settings(limit_bytes: u64) -> Vec<(i32, i32)> {
         settings.push((libc::M_MMAP_THRESHOLD, SCARCE_MAPPED_MIN_BYTES));
     } else {
         settings.push((libc::M_MMAP_THRESHOLD, MAPPED_MIN_BYTES));
-        // glibc keeps the trim threshold at twice the mmap threshold only while neither is set explicitly.
+        // Set the trim threshold to twice the mmap threshold. glibc keeps that ratio by itself only while neither is set explicitly.
         settings.push((libc::M_TRIM_THRESHOLD, 2 * MAPPED_MIN_BYTES));
     }
     settings

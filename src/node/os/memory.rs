@@ -11,7 +11,8 @@ pub(crate) fn available_bytes() -> Option<u64> {
     bytes_in(&read("/proc/meminfo"), "MemAvailable:")
 }
 
-/// The lowest of the machine's memory, the limits of the control groups, and the resource limits.
+/// Returns the process's memory limit: the lowest of the machine's memory, the cgroup limits, and the rlimits on data and
+/// address space.
 pub(crate) fn limit_bytes() -> u64 {
     let limits = [
         physical_bytes(),
@@ -44,8 +45,9 @@ pub(crate) fn bytes_in(text: &str, label: &str) -> Option<u64> {
     kib.trim().strip_suffix(" kB")?.parse::<u64>().ok()?.checked_mul(1024)
 }
 
-/// The lowest memory limit of the groups that `/proc/self/cgroup` lists and of their ancestors, in cgroup v2 or v1. In a
-/// container the process's own group may be mounted as the root.
+/// Returns the lowest memory limit among the process's cgroups and their ancestors, in cgroup v2 or v1. `root` is the cgroup
+/// mount point, and `groups` is the text of `/proc/self/cgroup`. `root` itself is checked too, because a container may mount the
+/// process's own group there.
 fn cgroup_limit(root: &Path, groups: &str) -> Option<u64> {
     let of_line = |line: &str| {
         let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
@@ -63,8 +65,8 @@ fn cgroup_limit(root: &Path, groups: &str) -> Option<u64> {
     groups.lines().filter_map(of_line).min()
 }
 
-/// Parses the memory limit from the text of a cgroup file. The text is either just a limit, or the memory statistics of cgroup
-/// v1, which also reflect the limits of groups outside of a container.
+/// Parses the memory limit from the text of a cgroup file. The text is either a single number, or cgroup v1's `memory.stat`. The
+/// latter has a `hierarchical_memory_limit` line, which also reflects the limits of groups outside a container.
 fn limit_in(text: &str) -> Option<u64> {
     text.lines().find_map(|line| line.trim_start_matches("hierarchical_memory_limit ").parse().ok())
 }

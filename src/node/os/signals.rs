@@ -1,9 +1,11 @@
 //! Handles the signals that stop (SIGTERM), restart (SIGINT) and reload (SIGHUP) a node.
 //!
 //! # Invariants
-//! The signals are blocked in every thread, and read from a file descriptor. Unlike handlers, the signal mask and pending
-//! signals survive `exec`. So a node that executes its binary again neither dies of a signal nor misses one. Before it executes
-//! a different build, the node unblocks the signals, because release 0.1.2 uses handlers and would never receive them.
+//!
+//! - The signals are blocked in every thread, and read from a file descriptor. Unlike handlers, the signal mask and pending
+//!   signals survive `exec`. So a node that re-executes its binary is not killed by a signal, and misses none.
+//! - The node unblocks the signals before it executes a different build. Release 0.1.2 uses handlers, and would never receive
+//!   blocked signals.
 
 use std::io;
 use std::sync::Arc;
@@ -17,14 +19,14 @@ use tokio_util::sync::CancellationToken;
 
 use super::systemd;
 
-/// A request to stop the node. Clones share it.
+/// The cancellation tokens through which the node is asked to stop. Clones share the tokens.
 #[derive(Clone)]
 pub struct Stop {
-    /// Cancelled on any request to stop the node: to stop at once, or to restart in its turn. Voters take turns to restart, so
-    /// that a majority keeps serving.
+    /// Cancelled on any request to stop the node, whether for an immediate stop or for a restart. A restart may be delayed:
+    /// voters take turns to restart, so that a majority keeps serving.
     pub asked: CancellationToken,
-    /// Cancelled when the node must stop at once, without waiting for its turn among the voters that restart. That cancels
-    /// `asked` too.
+    /// Cancelled when the node must begin to shut down immediately, without waiting for other voters to finish restarting.
+    /// Cancelling this token also cancels `asked`.
     pub now: CancellationToken,
 }
 
@@ -35,7 +37,8 @@ impl Default for Stop {
     }
 }
 
-/// Signals that stay pending until [`Signals::follow`] reads them.
+/// A descriptor from which the blocked SIGHUP, SIGINT and SIGTERM are read. They stay pending until [`Signals::follow`] starts
+/// reading.
 pub struct Signals(SignalFd);
 
 impl Signals {
@@ -65,11 +68,12 @@ impl Signals {
         handled().thread_unblock().expect("the signals are valid");
     }
 
-    /// Spawns a task that reads the signals, and cancels `stop` or notifies `reload` for each. The task runs for as long as the
-    /// current runtime does.
+    /// Spawns a task that handles signals for as long as the current runtime lives. SIGHUP notifies `reload`, and SIGINT or
+    /// SIGTERM cancels `stop`. If `stop.now` is already cancelled, SIGINT or SIGTERM exits the process immediately.
     ///
     /// # Errors
-    /// If the runtime cannot poll the descriptor.
+    ///
+    /// If the runtime cannot poll the signal descriptor.
     pub fn follow(self, stop: Stop, reload: Arc<Notify>) -> io::Result<()> {
         // Read the signal descriptor as if it were a pipe, because `AsyncFd` would need unsafe code.
         let mut signals = pipe::Receiver::from_owned_fd_unchecked(self.0.into())?;

@@ -26,8 +26,8 @@ pub(crate) fn volatile_kind(dir: &Path) -> Option<&'static str> {
 fn capacity(dir: &Path) -> io::Result<Capacity> {
     let found = rustix::fs::statvfs(dir)?;
     let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
-    // The blocks that are reserved for root do not count as free even if the node runs as root, because root cannot use them in
-    // a user namespace or on NFS.
+    // Count only the blocks that are available to unprivileged users, even if the node runs as root. Root cannot use its
+    // reserved blocks in a user namespace or on NFS.
     Ok(Capacity { total_bytes: bytes(found.f_blocks), free_bytes: bytes(found.f_bavail) })
 }
 

@@ -1,12 +1,11 @@
-//! Notifies systemd of the node's state: ready, status, reloading, alive and stopping. Without systemd, the
-//! calls do nothing.
+//! Notifies systemd of the node's state: ready, status, reloading, alive and stopping. Without systemd, the calls do nothing.
 //!
-//! A node sends watchdog keep-alives only while Raft's core answers requests. A core that hangs, or a process
-//! that is stopped, is started again by systemd when the unit's `WatchdogSec` is over.
+//! A node sends watchdog keep-alives only while Raft's core task answers a test request. If that task hangs or the process is
+//! suspended, systemd restarts the node after the unit's `WatchdogSec`.
 //!
 //! # Invariants
-//! A request to the core times out after half of the watchdog's time, so that one slow answer does not get
-//! the node killed.
+//!
+//! The test request times out after half of `WatchdogSec`, so that one slow answer does not get the node killed.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -32,7 +31,7 @@ const SYSTEMD_STATUS_INTERVAL_MS: u64 = 1_000;
 /// and waits until the node writes a result. The file's name and the results (`applied` and `refused`) must stay stable.
 const RELOAD_RESULT_FILE: &str = "reload";
 
-/// What `systemctl status` shows for this process.
+/// The status line that was last sent to systemd, which `systemctl status` shows for this process.
 static LAST_STATUS: Mutex<Option<String>> = Mutex::new(None);
 
 /// Whether systemd has started the process with `Type=notify`.
@@ -40,24 +39,25 @@ pub(crate) fn is_supervising() -> bool {
     env::var_os(NOTIFY_SOCKET).is_some()
 }
 
-/// The unit's first `RuntimeDirectory`.
+/// Returns the systemd unit's first `RuntimeDirectory`, or `None` if it has none or systemd does not supervise the process.
 pub(crate) fn runtime_directory() -> Option<PathBuf> {
     env::split_paths(&env::var_os("RUNTIME_DIRECTORY").filter(|_| is_supervising())?).next()
 }
 
-/// The status that was sent last.
+/// Returns the status line that was last sent to systemd.
 pub(crate) fn last_status() -> Option<String> {
     LAST_STATUS.lock().expect("no code panics while it holds this lock").clone()
 }
 
-/// Shows the progress of a long start, and extends the unit's start timeout.
+/// Shows `progress` in `systemctl status` during a slow startup, and extends the unit's start timeout.
 pub(crate) fn still_starting(progress: &str) {
-    /// How much longer systemd waits for the start: half an hour. The verification of a large file reports no progress until it ends.
+    /// The extension of systemd's start timeout: half an hour. It is this long because verifying a large file reports no
+    /// progress until it ends.
     const EXTENSION_US: u32 = 30 * 60 * 1_000_000;
     notify(&[NotifyState::ExtendTimeoutUsec(EXTENSION_US), NotifyState::Status(progress)]);
 }
 
-/// Reports that the node's ports are open and its tasks run.
+/// Tells systemd that the node is ready, meaning that its ports are open and its tasks run. Also sends its status line.
 pub fn ready(status: &ClusterStatus) {
     notify(&[NotifyState::Ready, NotifyState::Status(&status_line(status))]);
 }
@@ -85,12 +85,13 @@ pub fn reloading() {
     }
 }
 
-/// Lets `systemctl reload` succeed.
+/// Records that the settings were applied, in the file that the unit's `ExecReload` waits on, so that `systemctl reload` succeeds.
 pub(crate) fn settings_applied() {
     write_reload_result("applied\n");
 }
 
-/// Makes `systemctl reload` fail. No notification can do that, so the result is written to a file.
+/// Records that the new settings were refused, so that `systemctl reload` fails. No systemd notification can cause that, so the
+/// result goes to a file that the unit's `ExecReload` waits on.
 pub(crate) fn settings_refused() {
     write_reload_result("refused\n");
 }
@@ -119,8 +120,8 @@ pub fn stopping() {
 /// Sends the node's status and the watchdog's keep-alives to systemd.
 #[derive(Clone)]
 pub(crate) struct Systemd {
-    /// The Raft that must answer before a keep-alive is sent. It is `None` on the Hiqlite backend, which runs its own Raft.
-    /// Keep-alives are then sent without a check.
+    /// The node's Raft, which must answer a test request before each watchdog keep-alive is sent. It is `None` on the Hiqlite
+    /// backend, which runs its own Raft. Keep-alives are then sent without a check.
     raft: Option<RaftHandle>,
     cluster: Arc<dyn ClusterController>,
     logs: LogControl,
@@ -128,7 +129,7 @@ pub(crate) struct Systemd {
 }
 
 impl Systemd {
-    /// Returns `None` if systemd did not start the process with `Type=notify`.
+    /// Creates the notifier, or returns `None` if systemd did not start the process with `Type=notify`.
     pub(crate) fn find(
         raft: Option<RaftHandle>,
         cluster: Arc<dyn ClusterController>,
@@ -137,10 +138,11 @@ impl Systemd {
         is_supervising().then(|| Self { raft, cluster, logs, watchdog: sd_notify::watchdog_enabled() })
     }
 
-    /// Sends status changes and keep-alives until it is dropped.
+    /// Sends status changes and watchdog keep-alives to systemd until this future is dropped. Also keeps the node ID and term in
+    /// the journal's log lines up to date.
     pub(crate) async fn keep_notifying(self) {
         let status_interval = Duration::from_millis(SYSTEMD_STATUS_INTERVAL_MS);
-        // Send three keep-alives in each watchdog period, so that one may be late and one lost.
+        // Send at least three keep-alives in each watchdog period, so that one may be late and one lost.
         let interval = self.watchdog.map_or(status_interval, |watchdog| (watchdog / 3).min(status_interval));
         let mut ticks = tokio::time::interval(interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -172,7 +174,7 @@ impl Systemd {
         let asked = Instant::now();
         match tokio::time::timeout(limit, raft.with_raft_state(|_| ())).await {
             Ok(Ok(())) => notify(&[NotifyState::Watchdog]),
-            // Raft has stopped. Its actor reports the reason, and the node exits.
+            // Raft has stopped, so send no keep-alive. `RaftActor` reports the reason, and the node exits.
             Ok(Err(_)) => {}
             Err(_) => tracing::error!(
                 "Raft has been unresponsive for {} ms: the node sends no watchdog keep-alive, so systemd will restart it",
@@ -182,7 +184,8 @@ impl Systemd {
     }
 }
 
-/// What `systemctl status` shows.
+/// Builds the status line for `systemctl status`: the node's status text, plus its revision and how many committed entries it
+/// has yet to apply.
 fn status_line(status: &ClusterStatus) -> String {
     let behind = status.committed_index.unwrap_or(0).saturating_sub(status.applied_index.unwrap_or(0));
     let (detail, state) =

@@ -1,15 +1,15 @@
-//! What `aspen doctor` says about settings that are not in force.
+//! Builds the `aspen doctor` findings about settings that a node has not applied.
 
 use aspen_access::declared::Declared;
 use aspen_model::{Finding, Severity};
 use aspen_service::replica::own_findings::RELOAD_REFUSED;
 
-/// The most findings that a node reports about declared users that were skipped. The number is limited, because every status
-/// report of the node carries these findings.
+/// The most findings that a node reports about configured users that it skipped for lack of a password. The number is limited
+/// because the node includes these findings in every status report.
 const SKIPPED_USERS_MAX_COUNT: usize = 16;
 
-/// The finding that this node's last reload was refused. It omits the reason, which is only logged: the reason may quote a
-/// setting, and every client can read findings.
+/// Builds the `aspen doctor` finding that this node refused its last settings reload. The reason is only logged and not included
+/// here, because it may quote a setting, and every client can read findings.
 pub(super) fn refused(node: &str) -> Finding {
     let message = format!(
         "node {node} has refused its last reload. It runs with its earlier settings, and may not start again with the new ones"

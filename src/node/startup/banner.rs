@@ -10,33 +10,35 @@ use aspen_transport::secret_file;
 
 use crate::config::{Config, Loaded, Origin};
 
-/// Who a node is, and what to try next.
+/// The startup banner that a node prints: its identity, its addresses, and `aspen` commands to try next.
 #[derive(Clone, Debug)]
 pub struct Banner {
     /// The node's id, key and addresses.
     pub peer: Peer,
-    /// The name of its machine. Members of a Hiqlite cluster have none.
+    /// The name of the node's machine. Members of a Hiqlite cluster have none.
     pub name: Option<String>,
-    /// Where its HTTP API listens.
+    /// The address on which the node's HTTP API listens.
     pub http_addr: SocketAddr,
     /// The flags that the `aspen` command needs to connect to the HTTP API over TLS. It is `None` without TLS.
     pub tls_flags: Option<String>,
-    /// The node's settings file, if the `aspen` command can read that file instead of being given `tls_flags`.
+    /// The node's settings file, if the `aspen` command can connect over TLS with that file alone. The suggested commands then
+    /// name this file instead of using `tls_flags`.
     pub tls_settings: Option<PathBuf>,
     /// The file with the token that the HTTP API requires from clients.
     pub token_file: Option<PathBuf>,
-    /// The flags with which `aspen` logs in, if it must.
+    /// The login flags for the suggested `aspen` commands, or `None` if no login is needed.
     pub login: Option<String>,
-    /// Where it keeps its data.
+    /// The node's data directory.
     pub data_dir: PathBuf,
     /// The node's status in its cluster.
     pub status: ClusterStatus,
-    /// Whether it keeps its data in memory alone.
+    /// Whether the node keeps its data only in memory.
     pub in_memory: bool,
-    /// Whether the banner leaves out `aspen init`, because the node finds its cluster by itself or cannot
-    /// bootstrap one.
+    /// If true, the banner does not suggest `aspen init` or `aspen member add-learner`, because the node finds its cluster by
+    /// itself or cannot bootstrap one.
     pub makes_no_cluster: bool,
-    /// The node's role in a Hiqlite cluster, if that is its backend.
+    /// On the Hiqlite backend, the banner text that says whether the node is embedded or only a client, with the addresses.
+    /// Otherwise `None`.
     pub hiqlite: Option<String>,
 }
 
@@ -63,7 +65,8 @@ impl fmt::Display for Banner {
                 (..) => writeln!(f, "  iroh (UDP)  {}", addresses.join(", "))?,
             }
         }
-        // Browsers and certificates do not accept a wildcard address.
+        // If the API listens on a wildcard address, show another host in the URL, because browsers and certificates do not
+        // accept a wildcard.
         let url = match (http_addr.ip().is_unspecified(), tls_flags.is_some()) {
             (false, _) => url,
             (true, false) => format!("http://{}", reachable(*http_addr)),
@@ -93,7 +96,8 @@ impl Banner {
             return None;
         }
         Some(match config.users.get(ROOT).and_then(|root| config.password_path(root)) {
-            // Do not suggest a password file that the command could not use: a systemd credential is only for the node's own unit.
+            // Do not suggest a password file that the `aspen` command could not read. For example, a systemd credential is
+            // available only to the node's own unit.
             Some(file) if secret_file::read(&file, None).is_err() => " --user root".to_owned(),
             Some(file) => format!(" --user root --password-file {}", quoted_absolute(&file)),
             None => " --user NAME".to_owned(),
@@ -107,7 +111,8 @@ impl Banner {
         Some(format!(" --ca-cert {}{client}", quoted_absolute(config.tls_cert.as_ref()?)))
     }
 
-    /// The settings file of a node with TLS, if the `aspen` command finds everything there that it needs to connect to the node.
+    /// Returns the path of the node's settings file, if the node uses TLS and the `aspen` command can connect to it with that
+    /// file alone.
     pub(crate) fn tls_settings(settings: &Loaded) -> Option<PathBuf> {
         let Origin::File(file) = settings.origin("tls_cert") else { return None };
         let Config { tls_cert, client_ca, unix_socket, .. } = &settings.config;

@@ -9,8 +9,8 @@ use crate::config::{Config, ControlBackend};
 use crate::error::NodeError;
 use crate::identity::Identity;
 
-/// Checks the files that the settings name, and returns the tokens, clients and users that they admit. It
-/// blocks.
+/// Checks the files that the settings name, such as the TLS files and the secret key. Returns the tokens, clients and users that
+/// the settings allow to access the node. This function blocks.
 pub(crate) fn check_files(config: &Config) -> Result<Configured, NodeError> {
     let access = configured_access(config)?;
     load_tls(config)?;

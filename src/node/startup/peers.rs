@@ -1,4 +1,4 @@
-//! What the setting `peers` means for the address book, the node's ID and the initial members.
+//! Uses the `peers` setting at startup to fill the address book, and to determine the node's ID and the cluster's initial members.
 
 use aspen_membership::known::{AppliedPeers, IgnoredPeer, KnownNodes, Origin, PeerList, Stored};
 use aspen_model::{Founders, NodeId, Peer, PublicKey};
@@ -48,7 +48,8 @@ fn origin(metadata: &Metadata) -> Origin {
     Origin::of(metadata.cluster_id(), metadata.id_was_assigned())
 }
 
-/// The ID that `peers` lists for a key.
+/// Returns the node ID that the `peers` setting lists for the public key `key`, or `None` if the key is not listed. Fails if the
+/// key is not listed and `peers` gives ID 1 to another node.
 pub(crate) fn listed_id(config: &Config, key: PublicKey) -> Result<Option<NodeId>, NodeError> {
     let peers = config.listed_peers()?;
     let listed = peers.iter().find(|peer| peer.info.public_key == key);
@@ -59,11 +60,11 @@ pub(crate) fn listed_id(config: &Config, key: PublicKey) -> Result<Option<NodeId
     Ok(listed.map(|peer| peer.node_id))
 }
 
-/// Refuses the setting `node_id` if it differs from the ID that is stored in the data directory. In two cases, a differing
-/// setting is ignored instead:
+/// Fails if the `node_id` setting differs from the ID stored in the data directory. In two cases the setting is ignored instead,
+/// and the stored ID is used:
 ///
 /// - A cluster has assigned the stored ID.
-/// - The node is in a cluster, and `peers` lists its key under the configured `node_id`, as after a recovery.
+/// - The node is in a cluster, and `peers` lists its key under the configured `node_id`. This happens after a recovery.
 pub(crate) fn check_id(config: &Config, stored: &Metadata) -> Result<(), NodeError> {
     let Some(given) = config.node_id.filter(|given| *given != stored.node_id()) else { return Ok(()) };
     let is_own_entry = |peer: &Peer| (peer.node_id, peer.info.public_key) == (given, stored.public_key());

@@ -1,4 +1,4 @@
-//! Starting Raft on what is in the data directory.
+//! Opens the log and the state in the data directory, and starts Raft on them.
 
 use std::io;
 use std::sync::Arc;
@@ -83,8 +83,8 @@ pub(crate) async fn start(resources: &Resources) -> Result<StartedRaft, NodeErro
         return Err(NodeError::StateBehindLog { dir: data_dir.path().to_owned(), applied, purged });
     }
     state.ensure_supported().map_err(NodeError::NotSupported)?;
-    // Measure the free space only now, after opening the state has removed leftover files. Those files could have made the disk
-    // count as full.
+    // Measure the free space only after opening the state, which removes leftover files. Otherwise those files could make the
+    // disk count as full.
     let reserve = config.storage_options.disk_reserve_bytes;
     let space = Space::watch(medium.probe(data_dir.path()), reserve, watermarks.clone());
     let unknown = StorageError::io("determine the free space in", data_dir.path());
@@ -112,9 +112,11 @@ pub(crate) async fn start(resources: &Resources) -> Result<StartedRaft, NodeErro
     Ok(StartedRaft { raft, consensus, read_quorum, reader, inbox, disk, scrubber, dialer, timings })
 }
 
-/// Raises the stored vote to the term and the leader of the node's last entry, if the vote is lower. That can happen if the log
-/// on disk is an older copy than the state. With the lower vote, the node would campaign for a term that it has led before, and
-/// openraft panics if it wins.
+/// Makes sure that the stored Raft vote is not older than the node's last log entry. An older vote is replaced by a vote for
+/// that entry's term and leader.
+///
+/// The vote can be older if the log on disk is an older copy than the state. The node would then campaign for a term that it has
+/// led before, and openraft panics if it wins.
 ///
 /// The new vote is not marked as committed, so other members can still detect that this node's log has lost its committed vote.
 async fn raise_outdated_vote(log: &mut DiskLog, found: DurablePosition) -> io::Result<()> {

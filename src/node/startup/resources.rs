@@ -43,9 +43,9 @@ pub(crate) struct Resources {
     pub(crate) endpoint: Arc<NodeEndpoint>,
     /// The initial members, if the node bootstraps with others: those in `peers`, or those found by host name.
     pub(crate) founders: Option<Founders>,
-    /// The lists of members that are in force.
+    /// Publishes the current membership settings, such as `peers` and `initial_cluster`. A reload replaces them.
     pub(crate) members: watch::Sender<MemberSettings>,
-    /// The corruption that this start has repaired.
+    /// A description of the corruption that was repaired during this startup, if any.
     pub(crate) repaired: Option<String>,
     pub(crate) access: AccessList,
     pub(crate) tls: Option<Tls>,
@@ -54,18 +54,21 @@ pub(crate) struct Resources {
     pub(crate) http_addr: SocketAddr,
 }
 
-/// The sockets, which are open and not served yet.
+/// The node's listening sockets. They are already open, but no task accepts their connections yet.
 pub(crate) struct Listeners {
     pub(crate) client: Vec<ClientListener>,
-    /// The port for probes and metrics, if there is one.
+    /// The listener for health probes and metrics, if `metrics_addr` is set.
     pub(crate) metrics: Option<TcpListener>,
-    /// Where the relay that this node serves listens, if it serves one.
+    /// The listener of this node's relay server, if the node relays traffic for other nodes.
     pub(crate) relay: Option<TcpListener>,
 }
 
 impl Resources {
-    /// Prepares the resources, and opens the ports. `failure` is the error that ended the previous start, if any. If the future
-    /// `interrupted` completes while this function waits for the cluster, the function returns that future's error.
+    /// Locks the data directory, loads the node's key and metadata, and opens the ports. `failure` is the error that ended the
+    /// previous run, if any.
+    ///
+    /// Some steps may wait for the cluster. If `interrupted` completes during such a wait, this function returns the error that
+    /// it yields.
     pub(crate) async fn prepare(
         mut config: Config,
         failure: Option<String>,
@@ -78,7 +81,8 @@ impl Resources {
             let backend = "hiqlite";
             return Err(NodeError::OtherBackend { dir, holds: HIQLITE_DIR, backend });
         }
-        // Only a node on `Medium::DataDir` may migrate or otherwise change the data that the directory holds.
+        // Migrate or repair the data directory only if the node stores its data on disk. An in-memory node must not change the
+        // data stored there.
         let medium = Medium::new(config.storage);
         let is_on_disk = matches!(medium, Medium::DataDir);
         if is_on_disk && failure.is_none() && !stored_admission::is_stored(&RealDisk, data_dir.path()) {
@@ -99,7 +103,8 @@ impl Resources {
             repaired = unless(&mut interrupted, starting.heal(failure)).await?;
         }
         let ticket = match ticket {
-            // The ticket is a secret, so the operator may have deleted its file after the join.
+            // Ignore an unreadable join ticket if the node has already joined. The ticket is a secret, so the operator may have
+            // deleted its file since.
             Err(error) if has_joined(&medium, &data_dir, &identity)? => {
                 tracing::info!("the node has already joined, so it starts without its join ticket: {error}");
                 None
@@ -112,7 +117,8 @@ impl Resources {
         {
             config.node_id = listed_id(&config, identity.public_key())?;
         }
-        // Check these files before the node waits for its cluster, or uses up its ticket.
+        // Load the token, password and TLS files now, so that a mistake shows before the node waits for its cluster or uses up
+        // its join ticket.
         let access = AccessList::new(configured_access(&config)?);
         let tls = load_tls(&config)?;
         medium.claim(&config, data_dir.path(), ticket.is_some())?;
@@ -162,8 +168,8 @@ fn has_joined(medium: &Medium, data_dir: &DataDir, identity: &Identity) -> Resul
 
 pub(crate) fn refuse_missing_metadata(medium: &Medium, dir: &Path) -> Result<(), NodeError> {
     let path = dir.join(METADATA_FILE);
-    // A node creates its metadata before its log and state, so those must not exist without it. New metadata would assign the
-    // existing log to a different node identity.
+    // Fail if the log or the state exists without the metadata file. A node creates its metadata first, so that file must have
+    // been lost. New metadata would give the existing log a different node identity.
     let mut others = [LOG_DIR, STATE_FILE].into_iter();
     let left = others.find(|name| medium.holds(&dir.join(name)));
     if let Some(holds) = left.filter(|_| !medium.holds(&path)) {
@@ -218,7 +224,8 @@ fn metadata(
     Ok(metadata)
 }
 
-/// Opens all sockets for clients. Also returns `http_addr` with the port that it got.
+/// Opens all listening sockets for clients. Also returns the address to which the `http_addr` listener was actually bound, which
+/// matters if the configured port is 0.
 pub(crate) async fn listen_for_clients(
     config: &Config,
 ) -> Result<(Vec<ClientListener>, SocketAddr), NodeError> {
@@ -246,8 +253,8 @@ pub(crate) fn listen_for_metrics(config: &Config) -> Result<Option<TcpListener>,
     config.metrics_addr.map(listen).transpose()
 }
 
-/// Runs a step that may wait for the cluster, unless `interrupted` is ready first. The step is boxed, because
-/// its future holds an entire endpoint.
+/// Runs `step` and returns its result, unless `interrupted` completes first with an error. It is used for startup steps that may
+/// wait for the cluster. `step` is boxed because its future is large: it holds an entire network endpoint.
 async fn unless<T>(
     interrupted: &mut LocalBoxFuture<'_, NodeError>,
     step: impl Future<Output = Result<T, NodeError>>,

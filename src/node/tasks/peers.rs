@@ -14,14 +14,15 @@ use crate::data_dir;
 use crate::data_dir::DataDirError;
 use crate::startup::raft::StartedRaft;
 
-/// Pause before the node's ticket is written again after the disk was full.
+/// The pause before retrying to write the endpoint file, which holds this node's ticket, if the disk was full.
 const ENDPOINT_FILE_RETRY_MS: u64 = 1_000;
 
 /// Follows the membership: makes the transport admit the current members, and disconnects nodes that are no longer members.
 pub(super) async fn follow_membership(started: StartedRaft) -> Result<(), anyhow::Error> {
     let StartedRaft { raft, consensus, dialer, .. } = &started;
     let mut last = None;
-    // The log index of a membership that the state may not have applied yet.
+    // The log index of the latest membership, while this task waits for the state machine to apply it. Once it is applied, the
+    // dialer disconnects the members that were removed.
     let mut awaited = None;
     loop {
         let changed = consensus.await_roles(raft, |roles| {
@@ -41,7 +42,7 @@ pub(super) async fn follow_membership(started: StartedRaft) -> Result<(), anyhow
     }
 }
 
-/// Stores the known peers for the next start.
+/// Saves the known peers and past members to the node's metadata whenever they change, so that the next start knows them.
 pub(super) async fn save_peers(dialer: Dialer, metadata: Metadata) -> Result<(), anyhow::Error> {
     let mut changes = dialer.book().changes();
     let mut saved = (metadata.peers(), metadata.once_members());
@@ -65,7 +66,7 @@ pub(super) async fn write_endpoint_file(dialer: Dialer, dir: PathBuf) -> Result<
         let ticket = NodeTicket(dialer.endpoint.own_peer()).to_string();
         let write = move || data_dir::write_endpoint_file(&dir, &ticket);
         match tokio::task::spawn_blocking(write).await? {
-            // A full disk is no reason to exit, because the node itself does not need this file.
+            // If the disk is full, retry later instead of failing. The node itself does not need this file.
             Err(DataDirError::Full { .. }) => {
                 tokio::time::sleep(Duration::from_millis(ENDPOINT_FILE_RETRY_MS)).await;
             }

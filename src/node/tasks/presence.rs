@@ -1,4 +1,4 @@
-//! Makes the node exit when its data directory is gone, because nothing that it acknowledges would be kept.
+//! Makes the node exit if its data directory disappears, because the writes that it acknowledges would no longer be stored.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::supervisor::TaskResult;
 /// that it acknowledges until the next check.
 const PRESENCE_CHECK_INTERVAL_MS: u64 = 1_000;
 
-/// Checks the directory periodically. It returns only with an error.
+/// Periodically checks that the data directory still exists. Returns only if a check fails, with that error.
 pub(super) async fn watch(presence: Presence) -> TaskResult {
     let mut ticks = aspen_raft::ticks::every(Duration::from_millis(PRESENCE_CHECK_INTERVAL_MS));
     loop {

@@ -8,29 +8,31 @@ use aspen_store::integrity::scrub::Scrubber;
 use aspen_store::limits::SCRUB_STEP_MAX_BYTES;
 use futures::future::pending;
 
-/// Time from the node's start to its first scrub, which checks the data that was not checked when the store was opened. By then
-/// the node has caught up with the leader.
+/// The delay from the node's start to its first scrub, which lets the node catch up with the leader first. That scrub checks the
+/// data that was not checked when the store was opened.
 const SCRUB_FIRST_AFTER_S: u64 = 60;
 
-/// Bytes that a scrub reads in a second: a tenth of what the slowest disk in use reads, and a few percent of
-/// one core. A store of 1 GiB takes about four minutes.
+/// The read rate limit of a scrub. It is a tenth of the read speed of the slowest disk in use, and costs a few percent of one
+/// core. Scrubbing 1 GiB takes about four minutes.
 const SCRUB_MAX_BYTES_PER_SECOND: u64 = 4 * 1024 * 1024;
 
-/// Bytes that the first scrub reads in a second. It is faster, because a large state is not checked at the
-/// start. It takes half a minute for 1 GiB.
+/// The read rate limit of the first scrub after a start. It is higher than for later scrubs, because a large state has not been
+/// checked at startup. Scrubbing 1 GiB takes half a minute.
 const SCRUB_FIRST_MAX_BYTES_PER_SECOND: u64 = 32 * 1024 * 1024;
 
 const _: () = assert!(SCRUB_STEP_MAX_BYTES as u64 <= SCRUB_MAX_BYTES_PER_SECOND);
 const _: () = assert!(SCRUB_MAX_BYTES_PER_SECOND <= SCRUB_FIRST_MAX_BYTES_PER_SECOND);
 
-/// Runs a scrub after each `interval`, until it is dropped.
+/// Scrubs repeatedly until this future is dropped: reads the log and the state to find corruption, and then compares the state
+/// with the other members'. The first scrub starts after at most `SCRUB_FIRST_AFTER_S`, and later ones after a pause of
+/// `interval`.
 pub(super) async fn scrub(
     scrubber: Scrubber,
     comparison: Comparison,
     interval: Duration,
 ) -> Result<(), anyhow::Error> {
     let mut pause = interval.min(Duration::from_secs(SCRUB_FIRST_AFTER_S));
-    // A large state was not checked at the start: the first pass makes up for that.
+    // Run the first scrub at a higher rate, because a large state was not checked at startup.
     let mut bytes_per_second = SCRUB_FIRST_MAX_BYTES_PER_SECOND;
     loop {
         tokio::time::sleep(pause).await;
@@ -46,7 +48,7 @@ pub(super) async fn scrub(
             (pass, read) = stepped.await?;
             match read {
                 Ok(Some(bytes)) => {
-                    // Keeps the scrub within its budget.
+                    // Sleep in proportion to the bytes read, so that the scrub stays within its rate limit.
                     tokio::time::sleep(Duration::from_micros(bytes * 1_000_000 / bytes_per_second)).await;
                 }
                 Ok(None) => break,

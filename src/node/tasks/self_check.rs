@@ -1,4 +1,5 @@
-//! Finds the problems of this machine that no other member can see, and logs each once.
+//! Periodically checks for problems of this machine that no other member can see, such as expiring certificates or a full disk.
+//! Each problem is logged once.
 
 use std::fs;
 use std::os::unix::fs::FileTypeExt;
@@ -18,10 +19,10 @@ use bytesize::ByteSize;
 
 use crate::os::statvfs;
 
-/// Pause between two checks. Each lists a few small directories.
+/// The pause between two checks for problems of this machine. Each check only lists a few small directories.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The most certificates that a node reports, so that a fleet of clients does not bury the other findings.
+/// The most expiring certificates that a node reports as findings, so that those of many clients do not bury the other findings.
 const CERTIFICATE_FINDINGS_MAX_COUNT: usize = 20;
 
 /// The periodic check for problems of this machine, with the things that it inspects.
@@ -36,7 +37,8 @@ pub(super) struct SelfCheck {
 }
 
 impl SelfCheck {
-    /// Runs until it is dropped.
+    /// Repeats the checks every `CHECK_INTERVAL` until this future is dropped. It publishes the problems as `aspen doctor`
+    /// findings, and logs the new ones.
     pub async fn run(self) -> Result<(), anyhow::Error> {
         loop {
             let check = self.clone();
@@ -72,7 +74,8 @@ impl SelfCheck {
     }
 }
 
-/// Returns findings for the first expiring certificates. The last finding mentions it if there are more.
+/// Returns one finding for each expiring certificate, up to `CERTIFICATE_FINDINGS_MAX_COUNT`. If there are more certificates,
+/// the last finding says so.
 fn certificates(node: &str, expiring: Vec<Expiry>) -> Vec<Finding> {
     let has_more = expiring.len() > CERTIFICATE_FINDINGS_MAX_COUNT;
     let named = expiring.into_iter().take(CERTIFICATE_FINDINGS_MAX_COUNT);
@@ -148,8 +151,9 @@ fn kept_copies(node: &str, dir: &Path) -> Option<Finding> {
     Some(Finding::new(Severity::Note, "kept_copies", message, action))
 }
 
-/// The finding about old copies of data in the data directory, with advice for a full disk. The usual advice is to delete the
-/// copies once the cluster is healthy, but a full disk keeps the cluster from becoming healthy.
+/// Like `kept_copies`, reports old copies of data in the data directory, but advises freeing the `set-aside` directory right
+/// away. The usual advice is to delete the copies once the cluster is healthy, but a full disk keeps the cluster from becoming
+/// healthy.
 fn kept_copies_on_full_disk(node: &str, dir: &Path) -> Option<Finding> {
     let finding = kept_copies(node, dir)?;
     Some(Finding { action: set_aside_advice(dir).unwrap_or(finding.action), ..finding })
@@ -169,9 +173,10 @@ fn no_disk_space(node: &str, medium: &str, refusal: NoSpace, dir: Option<&Path>)
     Finding::new(Severity::Warning, NO_DISK_SPACE, message, action)
 }
 
-/// Advises moving or deleting the directory `set-aside`, in which a node keeps its old data after healing. Returns `None` if
-/// that directory holds no data. The advice does not cover the files that a repair has kept, because they may hold the only copy
-/// of a write.
+/// Returns advice to free disk space by moving or deleting the `set-aside` directory, or `None` if that directory holds no data.
+/// A node keeps its old data there after healing, that is, after rejoining its cluster under a new ID.
+///
+/// The advice does not cover the files that a repair has kept, because they may hold the only copy of a write.
 fn set_aside_advice(dir: &Path) -> Option<String> {
     let copies = dir.join(SET_ASIDE_DIR);
     let size = ByteSize(entries(&copies).iter().map(|path| bytes_below(path)).sum());
@@ -188,7 +193,7 @@ fn entries(dir: &Path) -> Vec<PathBuf> {
     fs::read_dir(dir).into_iter().flatten().map_while(Result::ok).map(|entry| entry.path()).collect()
 }
 
-/// The size of a file, or of all files in a directory. It follows no link.
+/// The size of a file, or the total size of all files under a directory. Symbolic links are not followed.
 fn bytes_below(path: &Path) -> u64 {
     match fs::symlink_metadata(path) {
         Ok(found) if found.is_dir() => entries(path).iter().map(|path| bytes_below(path)).sum(),

@@ -1,7 +1,7 @@
-//! Advice for an operator who passes one of etcd's flags that a node does not accept, or etcd's YAML file.
+//! Error messages with advice for an operator who passes an unsupported etcd flag or etcd's YAML configuration file.
 //!
-//! Such a flag is refused and never ignored. Most of these flags configure the cluster or its security, and the operator would
-//! assume that they had taken effect.
+//! Unsupported flags are refused, never ignored. Most of them configure the cluster or its security, so ignoring one would let
+//! the operator believe that it had taken effect.
 
 use std::ffi::OsString;
 
@@ -97,7 +97,7 @@ const ADVICE: &[(&[&str], &str)] = &[
     ),
 ];
 
-/// Keys of etcd's YAML file that are not the names of flags.
+/// The section names in etcd's YAML configuration file that have no flag of the same name. They help to recognize such a file.
 const YAML_TABLES: [&str; 2] = ["client-transport-security", "peer-transport-security"];
 
 fn advice(flag: &str) -> Option<&'static str> {

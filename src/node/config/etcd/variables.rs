@@ -1,5 +1,5 @@
-//! Warns about etcd's environment variables. They never take effect, because a node may share its environment with a real etcd,
-//! and must not take that etcd's data directory and ports.
+//! Warns about etcd's environment variables (`ETCD_*`), which Aspen never applies. A node may share its environment with a real
+//! etcd, and applying the variables could make it take over that etcd's data directory and ports.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -35,8 +35,8 @@ impl EtcdVariables {
         found
     }
 
-    /// Returns a warning that names the variables, each with the flag to use instead if there is one. Values
-    /// may be secrets, and are left out.
+    /// Returns a warning that these variables are ignored, or `None` if none is set. It names each variable, and the equivalent
+    /// flag if there is one. It omits the values, which may be secrets.
     pub fn warning(&self) -> Option<String> {
         let each = self.names.iter().map(|name| {
             let flag = name[PREFIX.len()..].to_lowercase().replace('_', "-");
