@@ -26,15 +26,15 @@ use url::Url;
 
 use crate::{Proxy, authorization, lookup};
 
-/// Pause before the next address of a host is tried too, as RFC 8305 recommends.
+/// The delay between the starts of parallel connection attempts to a host's addresses, as RFC 8305 (Happy Eyeballs) recommends.
 const ADDRESS_STAGGER_MS: u64 = 250;
 
-/// A TCP connection, TLS on top of one, or a tunnel.
+/// A bidirectional byte stream: a TCP connection, a TLS connection, or a tunnel through a proxy.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
-/// A response, and the task that drives its connection.
+/// An HTTP response, and the task that drives its connection. Dropping the task's handle aborts that task.
 pub type Answer = (Response<Incoming>, AbortOnDropHandle<()>);
 
 /// Asks an HTTP proxy for a tunnel to `target`. `url` is the proxy's URL, and `stream` is an open connection to the proxy.
@@ -60,10 +60,11 @@ pub async fn ask(
     exchange(stream, request).await
 }
 
-/// The status with which a proxy answers the request for a tunnel to an HTTP URL.
+/// Tests a proxy: connects to it, asks for a tunnel to `target`'s host and port, and returns the HTTP status of its reply.
 ///
 /// # Errors
-/// If the proxy is malformed or unreachable, or does not answer in HTTP.
+///
+/// If the proxy's URL is malformed, or the proxy is unreachable or does not answer in HTTP.
 pub async fn probe_proxy(proxy: &Proxy, tls: Arc<ClientConfig>, target: &Url) -> io::Result<StatusCode> {
     let url = proxy.url().map_err(io::Error::other)?;
     let (host, port) = host_and_port(url);
@@ -76,7 +77,7 @@ pub async fn probe_proxy(proxy: &Proxy, tls: Arc<ClientConfig>, target: &Url) ->
     Ok(ask(url, stream, tls, &format!("{host}:{port}")).await?.0.status())
 }
 
-/// Sends a request without a body.
+/// Sends an HTTP/1 request with an empty body over `stream`. Returns the response, and the task that drives the connection.
 pub fn exchange(
     stream: Box<dyn Stream>,
     request: request::Builder,
@@ -90,10 +91,12 @@ pub fn exchange(
     })
 }
 
-/// Connects to the address that answers first.
+/// Opens a TCP connection to `port` on any of `ips`. The attempts start `ADDRESS_STAGGER_MS` apart, and the first one that
+/// succeeds is returned.
 ///
 /// # Errors
-/// If none answers.
+///
+/// If `ips` is empty, or all attempts fail.
 pub async fn connect_any(ips: Vec<IpAddr>, port: u16) -> io::Result<Box<dyn Stream>> {
     if ips.is_empty() {
         return Err(io::ErrorKind::NotFound.into());

@@ -1,5 +1,5 @@
-//! The HTTP proxy that environment variables such as `HTTPS_PROXY` name. The proxy's URL is never printed with its credentials,
-//! and a malformed URL is not printed at all.
+//! Finds and uses the HTTP proxy that is set in environment variables such as `HTTPS_PROXY`. The proxy's URL is never printed
+//! with its credentials, and a malformed URL is not printed at all.
 
 pub mod connect;
 pub mod lookup;
@@ -19,7 +19,7 @@ pub struct Proxy {
     exceptions: String,
 }
 
-/// A proxy variable that cannot be used.
+/// The error for a proxy environment variable that does not hold a valid proxy URL.
 #[derive(Debug, thiserror::Error)]
 #[error("it is not an http:// or https:// URL with percent-encoded credentials")]
 pub struct MalformedProxy;
@@ -38,8 +38,8 @@ impl Proxy {
         Some(Self { variable, url: parse(value.trim()), exceptions })
     }
 
-    /// Whether `target` must be reached through the proxy, which it must unless `NO_PROXY` exempts it. This machine itself
-    /// (`localhost`) is always reached directly.
+    /// Whether `target` must be reached through the proxy. It is false if `NO_PROXY` exempts the target, and always for
+    /// `localhost`, `127.0.0.1` and `[::1]`.
     pub fn is_for(&self, target: &Url) -> bool {
         if matches!(target.host_str(), Some("localhost" | "127.0.0.1" | "[::1]")) {
             return false;

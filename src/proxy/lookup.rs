@@ -1,17 +1,18 @@
-//! Asks the system's resolver for a name, on a thread of its own, because a lookup cannot be cancelled.
+//! Resolves host names with the system's resolver. Each lookup runs on its own thread, because it cannot be cancelled.
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 
 use tokio::sync::oneshot;
 
-/// The answer of a lookup in progress.
+/// A receiver for the result of a host name lookup in progress.
 pub type Lookup = oneshot::Receiver<io::Result<Vec<SocketAddr>>>;
 
-/// Starts a lookup.
+/// Starts resolving `host` on a new thread, and returns a receiver for the resulting socket addresses.
 ///
 /// # Errors
-/// If no thread can be started.
+///
+/// If the thread cannot be started.
 pub fn start(host: String, port: u16) -> io::Result<Lookup> {
     let (answer, lookup) = oneshot::channel();
     std::thread::Builder::new().name("aspen-resolve".to_owned()).spawn(move || {
