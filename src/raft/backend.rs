@@ -14,17 +14,18 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 
-/// Forms the cluster and changes who belongs to it. Every call ends within
-/// [`aspen_model::limits::MEMBERSHIP_TIMEOUT_MS`], or fails with a [`ClusterError`] that says who refused and why.
+/// Bootstraps the cluster and changes its membership. Every call ends within [`aspen_model::limits::MEMBERSHIP_TIMEOUT_MS`], or
+/// fails with a [`ClusterError`] that says which node refused and why.
 #[async_trait]
 pub trait ClusterController: Send + Sync + 'static {
-    /// Makes a new cluster of this node alone. Others join it as learners.
+    /// Bootstraps a new cluster with this node as its only member. Other nodes join it later as learners.
     async fn init(&self) -> Result<ClusterStatus, ClusterError>;
 
     /// Adds a node without a vote and waits until it has caught up.
     async fn add_learner(&self, peer: Peer) -> Result<MembershipChanged, ClusterError>;
 
-    /// Issues a ticket with which up to `uses` nodes may join. Returns when it expires, in milliseconds since 1970.
+    /// Registers a join ticket by the `hash` of its secret. Up to `uses` nodes may join with it within `ttl_ms`. Returns the
+    /// ticket's expiry time, in milliseconds since 1970.
     async fn issue_ticket(&self, hash: SecretHash, ttl_ms: u64, uses: u32) -> Result<u64, ClusterError>;
 
     /// Lists the tickets with which nodes can still join.
@@ -45,10 +46,10 @@ pub trait ClusterController: Send + Sync + 'static {
     /// the cluster version as far as all members support.
     async fn finalize_upgrade(&self) -> Result<FinalizedForm, ClusterError>;
 
-    /// Changes voters and members.
+    /// Changes which members are voters, and removes members, as `change` specifies.
     async fn change_membership(&self, change: MembershipChange) -> Result<MembershipChanged, ClusterError>;
 
-    /// The cluster as this node sees it, at once and without asking others.
+    /// Returns the cluster's status from this node's local knowledge. It does not wait, and asks no other node.
     fn status(&self) -> ClusterStatus;
 
     /// Whether this node is meant to become a voter, but the cluster cannot count on its vote yet.
@@ -56,7 +57,7 @@ pub trait ClusterController: Send + Sync + 'static {
         false
     }
 
-    /// The old and the new voters while the membership is joint, and otherwise nothing.
+    /// Returns the old and the new voter set while a change of voters is in its joint consensus phase. Otherwise the result is empty.
     fn joint_voters(&self) -> Vec<BTreeSet<NodeId>> {
         Vec::new()
     }
@@ -66,26 +67,27 @@ pub trait ClusterController: Send + Sync + 'static {
     fn cluster_id(&self) -> Option<ClusterId>;
 }
 
-/// Inspects and operates individual members from any member, through an agent on each node. Agents have no
-/// part in reads and writes.
+/// Lets any member inspect and operate any other member, by sending requests to an agent that runs on each node. Agents take no
+/// part in key reads and writes.
 #[async_trait]
 pub trait NodeAgents: Send + Sync + 'static {
-    /// Asks every member for a new report. Returns within a second, even if some members do not answer.
+    /// Asks every member for a fresh status report. Returns within a second, even if some members do not answer.
     async fn overview(&self) -> Vec<NodeView>;
 
-    /// Determines which failures the cluster survives, from reports younger than `max_age`, within a second.
-    /// It needs no leader.
+    /// Runs the checks of `aspen doctor`, which determine the failures that the cluster would survive. It uses member status
+    /// reports that are younger than `max_age`. It returns within a second, and needs no leader.
     ///
     /// # Errors
+    ///
     /// [`AgentError::UnsupportedByBackend`].
     async fn diagnose(&self, max_age: Duration) -> Result<Diagnosis, AgentError>;
 
-    /// Exchanges the latest progress report of a backup chain (a backup and the changes since) with all members that answer.
-    /// Returns within a second.
+    /// Shares the progress of a backup chain (a backup and the changes since) among the members. This node sends its latest
+    /// progress report to each member, and merges the reports that they return. Returns within a second.
     async fn share_chain_progress(&self) {}
 
-    /// Makes all members measure their clients' load simultaneously. The result is `None` for a member that
-    /// fails.
+    /// Asks all members to measure their client request load at the same time. Returns one result per member, which is `None` if
+    /// that member fails.
     async fn measure_load(&self, _form: &TopForm) -> Vec<(NodeId, Option<TopReplyForm>)> {
         Vec::new()
     }
@@ -97,17 +99,18 @@ pub trait NodeAgents: Send + Sync + 'static {
     async fn ask(&self, node_id: NodeId, request: AgentRequest) -> Result<AgentReply, AgentError>;
 }
 
-/// Reads and writes keys. Any member accepts any call, whether or not it leads.
+/// Reads and writes keys. Any member accepts any call, whether or not it is the leader.
 ///
 /// A call ends within [`aspen_model::limits::REQUEST_TIMEOUT_MS`], unless it waits for memory or deletes many keys. A compaction
-/// that waits until the old versions are deleted may take longer by the compactor's `COMPACT_WAIT_MS`.
+/// that waits until the old versions are deleted may take up to `COMPACT_WAIT_MS` longer.
 #[async_trait]
 pub trait KeyValueStore: Send + Sync + 'static {
-    /// Runs a request once a quorum has it on disk.
+    /// Replicates a write request, applies it once a quorum has it on disk, and returns its result.
     ///
     /// # Errors
-    /// [`KvError`]. Only [`KvError::OutcomeUnknown`], [`KvError::Stopping`] and [`KvError::Storage`] leave open
-    /// whether it took effect.
+    ///
+    /// [`KvError`]. After [`KvError::OutcomeUnknown`], [`KvError::Stopping`] or [`KvError::Storage`], it is unknown whether the
+    /// write took effect. No other error leaves that open.
     async fn write(&self, request: Request) -> Result<WriteReply, KvError>;
 
     /// Reads a range.
@@ -117,12 +120,13 @@ pub trait KeyValueStore: Send + Sync + 'static {
     /// confirms the leader.
     async fn read(&self, request: RangeRequest) -> Result<ReadReply, KvError>;
 
-    /// Begins a backup of a state that has every write that was acknowledged before the call. The stream ends
-    /// early if the caller does not read the next chunk within
-    /// [`aspen_model::limits::BACKUP_PIECE_TIMEOUT_MS`]. `format` is from 1 to
-    /// [`aspen_store::copies::backup::VERSION`].
+    /// Starts a backup, and returns its bytes as a stream. The backup includes every write that was acknowledged before this call.
+    ///
+    /// The stream ends early if the caller does not read the next chunk within [`aspen_model::limits::BACKUP_PIECE_TIMEOUT_MS`].
+    /// `format` is the version of the backup format, from 1 to [`aspen_store::copies::backup::VERSION`].
     ///
     /// # Errors
+    ///
     /// [`KvError`] if no quorum confirms the leader, or too many backups are in progress.
     async fn backup(&self, origin: BackupOrigin, format: u32) -> Result<BackupStream, KvError>;
 }

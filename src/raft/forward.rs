@@ -1,7 +1,8 @@
 //! The requests that a member forwards to the leader, their replies, and the traits that send and serve them.
 //!
-//! The service sends the requests of reads, writes and leases through [`Forwarder`]. It sends control calls, which change
-//! members, tickets, the version or the leader, through [`ControlPlane`]. It serves both kinds as a [`ForwardHandler`].
+//! The service layer forwards read, write and lease requests through [`Forwarder`]. It sends control calls through
+//! [`ControlPlane`]; these change the members, the join tickets, the cluster version or the leader. It implements
+//! [`ForwardHandler`] to serve both kinds.
 
 pub mod read_messages;
 
@@ -18,25 +19,29 @@ use serde::{Deserialize, Serialize};
 
 use self::read_messages::{LeaderRead, LeaderReadReply};
 
-/// Longest write that counts as small, which covers locks, leader records and most objects of Kubernetes. Small writes
-/// do not wait behind larger ones on their way to the leader.
+/// Writes up to this size count as small. When forwarded to the leader, they do not queue behind larger writes. The limit covers
+/// locks, leader election records and most Kubernetes objects.
 pub const SMALL_WRITE_MAX_BYTES: usize = 16 * 1024;
 
-/// A request that only the leader can serve, or `LeaderFlushed`, which the leader sends to its followers.
+/// A request that a member forwards because only the leader can serve it. The exception is `LeaderFlushed`, which the leader
+/// sends to its followers.
 ///
-/// The order of the variants must stay stable. So must the names in control calls and their replies, which travel as JSON.
+/// The order of the variants must stay stable. Control calls (see `is_control_call`) and their replies are sent as JSON, so
+/// their variant and field names must stay stable too.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum ForwardRequest {
     /// Commit and apply an encoded request.
     Propose(Proposal),
-    /// Confirm leadership with a quorum, and return the index that a linearizable read must wait for. A follower may include its
-    /// ID and its current vote, which it must have checked after the read began. The follower then counts towards the quorum.
+    /// Confirm leadership with a quorum, and return the log index that a linearizable read must wait for.
+    ///
+    /// A follower may include its ID and current vote, so that it counts towards that quorum. It must have checked that vote
+    /// after the read began.
     ReadIndex(Option<(NodeId, Vote)>),
     /// Restart the time to live of these leases.
     RenewLeases(Vec<i64>),
     /// Return the remaining time of a lease.
     LeaseTime(i64),
-    /// Add a node without a vote.
+    /// Add a node as a learner (a non-voting member).
     AddLearner(Peer),
     /// Change voters and members.
     ChangeMembership(MembershipChange),
@@ -67,16 +72,17 @@ pub enum ForwardRequest {
     },
     /// Return the leader's view: when a majority last confirmed it, and each member's progress.
     LeaderView,
-    /// Like `RenewLeases`, but the follower includes its ID and its vote. It then counts towards the majority that confirms the
-    /// leader, as in `ReadIndex`. It needs cluster version 2.
+    /// Like `RenewLeases`, but the follower includes its ID and its vote. As in `ReadIndex`, the follower then counts towards
+    /// the majority that confirms the leader. This request needs cluster version 2.
     RenewLeasesWithVote(Vec<i64>, (NodeId, Vote)),
-    /// Run a read on the leader, on behalf of a member that lags. A leader of release 0.1.1 drops the stream that carries this
-    /// request, so each such request needs a stream of its own.
+    /// Run a read on the leader, on behalf of a member that lags. Each such request needs its own stream, because a leader on
+    /// release 0.1.1 closes the stream when it receives this request.
     Read(LeaderRead),
     /// Return the leases that were not renewed in this term, and how long each has been idle. It needs cluster version 3.
     IdleLeases,
-    /// The leader reports that it has flushed its log up to this entry, which is of its own term. It is sent to the two other
-    /// voters of a cluster of three, so that they can commit by themselves. It needs cluster version 3.
+    /// Tells a follower that the leader has flushed its log up to this entry, which belongs to the leader's own term. In a
+    /// cluster of three voters, the leader sends this to the other two, so that they can commit by themselves. It needs cluster
+    /// version 3.
     LeaderFlushed(LogId),
     /// Add a learner, and record that it replaces a member. It needs cluster version 4.
     AddSuccessor {
@@ -96,7 +102,8 @@ pub enum ForwardRequest {
 }
 
 impl ForwardRequest {
-    /// Whether it changes members, tickets, the version or the leader, and therefore goes to the leader's control actor.
+    /// Whether this request is a control call, which the leader's control actor handles. Control calls change the members, the
+    /// join tickets, the cluster version or the leader.
     pub fn is_control_call(&self) -> bool {
         match self {
             Self::AddLearner(_)
@@ -109,7 +116,8 @@ impl ForwardRequest {
             | Self::Join(_)
             | Self::TransferLeader(_)
             | Self::RevokeTicket { .. } => true,
-            // These requests bypass the control actor, including `ReportDisk` and `LeaderView`, on which writes and stale reads depend.
+            // These requests bypass the control actor. That includes `ReportDisk` and `LeaderView`, because writes and stale
+            // reads depend on them.
             Self::Propose(_)
             | Self::ReadIndex(_)
             | Self::RenewLeases(_)
@@ -124,7 +132,7 @@ impl ForwardRequest {
     }
 }
 
-/// The leader's answer; its variant follows that of the request.
+/// The reply to a `ForwardRequest`. Each kind of request has a matching reply variant.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum ForwardReply {
     /// The request was applied. A refusal by the state machine is returned as an error instead.
@@ -163,13 +171,13 @@ pub enum ForwardReply {
     TicketRevoked,
     /// When a majority last confirmed the leader, and each member's progress.
     LeaderView(LeaderView),
-    /// What the leader has read.
+    /// The reply to a read that the leader ran for a lagging member.
     Read(Box<LeaderReadReply>),
     /// The leases that were not renewed in this term, and how long each has been idle.
     IdleLeases(IdleLeases),
     /// The leader's decision on a machine's request for a new node ID.
     Decided(Decision),
-    /// The upgrade is final.
+    /// The reply to `FinalizeUpgrade`: members can no longer return to the older release.
     Finalized(FinalizedForm),
 }
 
@@ -241,13 +249,15 @@ pub trait Forwarder: Send + Sync + 'static {
     ) -> Result<Result<ForwardReply, ClusterError>, ForwardError>;
 }
 
-/// Carries control calls to the control actors of members, this node's included.
+/// Sends control calls (changes of members, join tickets, cluster version or leader) to a member's control actor. The target may
+/// be this node.
 #[async_trait]
 pub trait ControlPlane: Send + Sync + 'static {
-    /// Calls the control actor of `leader`. Ends within `timeout_ms`.
+    /// Sends `request` to the control actor of `leader`, and returns its reply. Returns within `timeout_ms`.
     ///
     /// # Errors
-    /// Like [`Forwarder::forward`].
+    ///
+    /// The same as for [`Forwarder::forward`].
     async fn call_leader(
         &self,
         leader: NodeId,
@@ -265,15 +275,15 @@ pub trait ControlPlane: Send + Sync + 'static {
 /// Serves requests that another member forwarded.
 #[async_trait]
 pub trait ForwardHandler: Send + Sync + 'static {
-    /// Serves one request here and now: it is never forwarded a second time.
+    /// Serves one forwarded request on this node. The request is never forwarded a second time.
     ///
     /// # Errors
-    /// [`ClusterError`], which wraps [`KvError::NotLeader`](aspen_model::KvError::NotLeader) if this node
-    /// does not lead.
+    ///
+    /// [`ClusterError`], which wraps [`KvError::NotLeader`](aspen_model::KvError::NotLeader) if this node does not lead.
     async fn handle(&self, request: ForwardRequest) -> Result<ForwardReply, ClusterError>;
 
-    /// The most bytes of requests from one stream of another member that may be in flight on this node. Further requests wait on
-    /// the sending member.
+    /// Limits the total size of the requests that this node processes at once, per incoming stream. Further requests wait on the
+    /// sending member.
     fn in_flight_max_bytes(&self) -> usize {
         usize::MAX
     }

@@ -1,12 +1,16 @@
-//! The guard keeps a node with a rolled-back or diverged data directory out of its cluster. It drives the state machine that
-//! makes these decisions ([`aspen_membership::lineage`]).
+//! The guard keeps a node out of its cluster if the node's data directory was rolled back, or has diverged from the cluster's history.
 //!
-//! The guard reads this node's log positions and Raft's metrics, passes them to the state machine with each event, and carries
-//! out the resulting actions. The transport and the simulated network call the guard for each hello (the handshake of a
-//! connection), for each statement (a message in which a peer introduces itself outside of a hello), and before each of Raft's
-//! messages (`inbound`).
+//! A state machine ([`aspen_membership::lineage`]) makes the decisions. The guard reads this node's log positions and Raft's
+//! metrics, passes them to the state machine with each event, and carries out the resulting actions.
+//!
+//! The transport and the simulated network call the guard at three points:
+//!
+//! - for each hello (the handshake of a connection);
+//! - for each statement (a message in which a peer introduces itself outside of a hello);
+//! - before each Raft message is delivered (`inbound`).
 //!
 //! # Invariants
+//!
 //! - The guard reads this node's own positions before it looks up a peer's entry in the log. So a log that grows meanwhile shows
 //!   no false conflict.
 //! - The state machine's lock is never held across a wait for the disk or for a peer. The compiler checks this, because the
@@ -73,12 +77,12 @@ pub trait Wire: Send + Sync {
 /// The node's open log and state, from which the guard reads the positions that it reports to peers.
 #[derive(Clone)]
 pub struct OpenedStorage {
-    /// A reader of the state, which records the incarnation of each member: the ID that tells its data directory from any
-    /// earlier or later one.
+    /// Reads the state, from which the guard gets each member's incarnation. An incarnation is an ID that distinguishes a
+    /// member's data directory from any earlier or later one.
     pub reader: StateReader,
-    /// The durable position when this process started.
+    /// The log position and vote that were on disk when this process started.
     pub found: DurablePosition,
-    /// The log, which has the current durable position.
+    /// Reads the log, from which the guard gets the log position and vote that are on disk now.
     pub log: DiskLogReader,
 }
 
@@ -100,20 +104,20 @@ pub struct GuardParts {
     pub timings: RaftTimings,
     /// How long this node waits for the other nodes to answer when it asks them whether it was rolled back.
     pub ask_timeout: Duration,
-    /// Closes all connections of a key.
+    /// Closes all connections to the peer with the given public key.
     pub disconnect: Box<dyn Fn(PublicKey) + Send + Sync>,
 }
 
-/// What the network knows about a peer that sends this node an `Introduction`, which describes the peer's process and data.
+/// The network's information about a peer that has sent this node an `Introduction` (a description of the peer's process and data).
 #[derive(Clone, Copy, Debug)]
 pub struct Caller {
     /// The caller's public key.
     pub key: PublicKey,
-    /// The node ID under which the key is admitted.
+    /// The node ID for which this node accepts connections from `key`, if any.
     pub admitted: Option<NodeId>,
-    /// Whether an earlier connection of the key is still open.
+    /// Whether an earlier connection from the same public key is still open.
     pub is_connected: bool,
-    /// A moment before the caller created its introduction, so the introduction is at least this recent.
+    /// A lower bound on the time at which the peer created its introduction.
     pub began: Instant,
 }
 
@@ -126,14 +130,15 @@ pub struct Guard {
     /// Counts accepted hellos (peer handshakes). After each one, this node's log must be compared with the leader's again.
     hellos: AtomicU64,
     compared: tokio::sync::Mutex<Option<inbound::Compared>>,
-    /// Held while the proofs that a data directory was rolled back are written to disk, so that an older set of proofs never
-    /// overwrites a newer one.
+    /// Serializes disk writes of the rollback proofs (evidence that a data directory was rolled back), so that an older set
+    /// never overwrites a newer one.
     storing: Arc<tokio::sync::Mutex<()>>,
     ask: Notify,
 }
 
 impl Guard {
-    /// Creates the guard, and applies the stored proofs of rollbacks. The node must not have answered peers or clients yet.
+    /// Creates the guard, and loads the stored evidence of rolled-back data directories. Call it before the node answers any
+    /// peer or client.
     pub fn new(parts: GuardParts) -> Arc<Self> {
         let GuardParts { metadata, storage, timings, raft, consensus, .. } = &parts;
         let history = LogLineage::new(storage.log.clone(), storage.reader.clone());
@@ -157,12 +162,12 @@ impl Guard {
         })
     }
 
-    /// This node's log and state, as the source of the running hashes by which histories are compared.
+    /// Returns this node's history (its log and state). It provides the running hashes with which nodes compare their histories.
     pub fn history(&self) -> &LogLineage {
         &self.history
     }
 
-    /// The stage that decides whether this node votes and serves.
+    /// Returns this node's current `Stage`, which decides whether the node may vote and serve requests.
     pub fn stage(&self) -> Stage {
         self.stages.borrow().0
     }
@@ -178,14 +183,15 @@ impl Guard {
         self.lock().proofs().clone()
     }
 
-    /// Whether this node is waiting to take part for only one reason: a member still receives messages from an earlier process
-    /// with this node's ID, so this process may be a copy ([`Participation::is_taken_for_copy`]).
+    /// Whether the only thing that keeps this node out of Raft is the suspicion that it is a copy
+    /// ([`Participation::is_taken_for_copy`]). That suspicion arises when a member still receives messages from an earlier
+    /// process with this node's ID.
     pub fn is_taken_for_copy(&self) -> bool {
         self.lock().is_taken_for_copy()
     }
 
-    /// The data directory, start count and boot ID that this node last accepted from the node with this key. For this node's own
-    /// key, it returns those of this process.
+    /// Returns the process details (data directory ID, start count and boot ID) that this node last accepted from the peer with
+    /// this key. For this node's own key, returns the details of this process.
     pub fn process_of(&self, key: &PublicKey) -> Option<Process> {
         if *key == self.parts.metadata.public_key() {
             Some(process(&self.parts))
@@ -194,13 +200,13 @@ impl Guard {
         }
     }
 
-    /// What this node knows of its leader, and of itself while it leads.
+    /// Returns this node's `ConsensusState`, which tracks its contact with the leader, or with the majority while it leads.
     pub fn consensus(&self) -> &ConsensusState {
         &self.parts.consensus
     }
 
-    /// The log ID and the history hash of the last entry that this node knows to be committed. The hash is left out if the disk
-    /// is too slow to read it in time.
+    /// Returns the log ID and history hash of the last entry that this node knows to be committed. The hash covers the log up to
+    /// that entry. It is left out if reading it fails or takes too long.
     pub async fn committed(&self) -> Option<Position> {
         let committed = self
             .history
@@ -213,10 +219,12 @@ impl Guard {
         )
     }
 
-    /// The log ID and the history hash to send with a request for a new node ID. They are those of this node's last committed
-    /// entry, or of its very last entry if its history has diverged from the cluster's.
+    /// Returns the log position (log ID and history hash) that this node sends when it requests a new node ID. Normally that is
+    /// the last committed entry in `held`. If `held` is marked as diverged from the cluster, it is the last entry in this node's
+    /// log.
     ///
     /// # Errors
+    ///
     /// The log cannot be read. The hash is required, because without it a leader could mistake a different history for its own.
     pub async fn position_for(&self, held: Held) -> io::Result<Option<Position>> {
         let entry = if held == held.diverged() { self.own().end } else { held.committed };
@@ -243,8 +251,8 @@ impl Guard {
         self.step(Event::Copy).await;
     }
 
-    /// Builds this node's introduction, which describes its process and data to a peer. If it answers a peer's introduction,
-    /// `response` is the result of checking the peer's introduction.
+    /// Builds this node's introduction, which describes its process and data to a peer. When replying to a peer's introduction,
+    /// pass the result of checking that introduction as `response`.
     pub fn introduce(&self, response: Option<Response>) -> BoxFuture<'_, Introduction> {
         Box::pin(async move {
             let committed = self.committed().await;
@@ -293,8 +301,10 @@ impl Guard {
         Ok(response)
     }
 
-    /// Whether the peer with this key, whose last hello was accepted, is still accepted. A connection that was being set up must
-    /// check this, because a new proof that the peer was rolled back closes only the connections that are already open.
+    /// Whether the peer with this key is still accepted since its last successful hello (connection handshake).
+    ///
+    /// Call this after setting up a connection. New evidence that the peer was rolled back closes only open connections, so it
+    /// would miss one that was still being set up.
     pub fn still_accepts(&self, key: &PublicKey) -> bool {
         self.lock().still_accepts(key)
     }
@@ -304,7 +314,8 @@ impl Guard {
         self.step(Event::Foreign(key, node_id, cluster_id)).await;
     }
 
-    /// Notes that a member of a release before 0.1.4 has refused this node as rolled back.
+    /// Records that the member `by`, which runs a release older than 0.1.4, has refused this node because it considers this
+    /// node's data rolled back.
     pub async fn note_refusal(&self, by: NodeId) {
         self.step(Event::Refused(by)).await;
     }
@@ -327,14 +338,14 @@ impl Guard {
         self.lock().asks_all()
     }
 
-    /// Whether this node must exchange introductions with a member although the two are already connected. That is the case
-    /// after this node has started, or has learned of a new rollback.
+    /// Whether this node must exchange introductions (descriptions of process and data) with the member `key`, even if the two
+    /// are already connected. That is needed after this node has started, or has learned of a new rollback.
     pub fn is_untold(&self, key: &PublicKey) -> bool {
         let machine = self.lock();
         machine.asks_all() || machine.is_untold(key)
     }
 
-    /// Begins the next exchange of introductions with the other nodes early.
+    /// Asks for the next round of introductions with the other nodes to start now, by waking the task that waits in `is_to_ask`.
     pub fn ask_now(&self) {
         self.ask.notify_one();
     }
@@ -344,8 +355,8 @@ impl Guard {
         self.ask.notified().await;
     }
 
-    /// Records the progress of the check for whether a recovery (`aspen-node recover`) has replaced this node's cluster with a
-    /// new one. Returns the previous stage.
+    /// Stores the stage of the recovery check, and returns the previous stage. That check finds out whether `aspen-node recover`
+    /// has replaced this node's cluster with a new one.
     pub fn set_recovery(&self, mut stage: recovery::watch::Stage) -> recovery::watch::Stage {
         self.stages.send_if_modified(|(_, recovery)| {
             std::mem::swap(recovery, &mut stage);
@@ -359,12 +370,13 @@ impl Guard {
         self.stages.borrow().1 == recovery::watch::Stage::Stopped
     }
 
-    /// Stores whether the members reject this node as a removed one.
+    /// Records whether the members reject this node because it was removed from the cluster.
     pub async fn note_removed(&self, is_removed: bool) {
         self.step(Event::Removed(is_removed)).await;
     }
 
-    /// Whether the members rejected this node as removed before this process started, and no hello has succeeded since.
+    /// Whether this node is still believed to be removed from the cluster. That is so if the members had rejected it as removed
+    /// before this process started, and no peer handshake has succeeded since.
     pub fn was_removed(&self) -> bool {
         self.hellos.load(Ordering::Acquire) == 0 && self.lock().proofs().is_removed
     }
@@ -386,8 +398,9 @@ impl Guard {
             };
         let recorded = reader.admitted().unwrap_or_default();
         let known = recorded.iter().find(|(id, known)| (*id, known.public_key) == (other.node_id, key));
-        // Find the incarnation (the ID of the data directory) that the peer should have. While the state records no members yet,
-        // take it from what the initial members agreed on at bootstrap, unless the peer is of another cluster.
+        // Find the incarnation (the ID of the data directory) that the peer should have. Normally the state records it. If the
+        // state has no members yet, use the incarnations that the initial members agreed on at bootstrap, unless the peer
+        // belongs to another cluster.
         let founding = metadata.founding().filter(|founding| {
             recorded.is_empty() && other.cluster_id.is_none_or(|theirs| theirs == founding.cluster_id)
         });
@@ -450,8 +463,8 @@ impl Guard {
         for action in actions {
             match action {
                 Action::Store if self.stage().is_excluded() => drop(self.store().await),
-                // Do not wait for the write. Even if this node's disk fails, this node must send the proof of a rollback to the
-                // peer, which stores the proof too.
+                // Do not wait for the disk write. The peer must get the proof of a rollback even if this node's disk fails,
+                // because the peer stores the proof too.
                 Action::Store => drop(self.store()),
                 Action::Disconnect(_) => {}
                 Action::Ask => self.ask_now(),
@@ -467,8 +480,9 @@ impl Guard {
         answer
     }
 
-    /// Writes the proofs of rollbacks to disk, in a task that continues if the caller is dropped. If the write fails, the proofs
-    /// still apply, and the module `upkeep` retries it.
+    /// Spawns a task that writes the rollback proofs (evidence that a data directory was rolled back) to disk. The task
+    /// continues if the caller is dropped. If the write fails, the proofs stay in effect in memory, and the module `upkeep`
+    /// retries the write.
     fn store(&self) -> JoinHandle<()> {
         let storing = self.storing.clone();
         let machine = self.machine.clone();

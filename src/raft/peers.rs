@@ -1,4 +1,4 @@
-//! What the services need to know about other nodes, and which of them are admitted.
+//! The `Peers` trait, through which the services ask the network about other nodes, and control which nodes may connect.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,28 +13,29 @@ use crate::guard::Guard;
 /// Whether this node already knew a peer before [`Peers::introduce`] was called.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PriorKnowledge {
-    /// The peer was unknown, so it is admitted only because of the introduction.
+    /// The peer was unknown. It may connect only because of this call to `introduce`.
     New,
     /// The peer was declared in the settings, or was a member.
     Known,
 }
 
-/// The network's knowledge of the other nodes, and its control over which of them may connect. The default methods behave like a
+/// Lets the services ask the network about other nodes, and control which nodes may connect. The default methods behave like a
 /// network that admits every node.
 #[async_trait]
 pub trait Peers: Send + Sync + 'static {
-    /// Admits connections from a node, and checks that it answers with the expected identity. A node that was
-    /// new and does not answer is forgotten again. Ends within `timeout_ms`.
+    /// Allows `peer` to connect, and checks that it answers with the expected identity. If a previously unknown peer does not
+    /// answer, that permission is withdrawn. Returns within `timeout_ms`.
     ///
     /// # Errors
+    ///
     /// [`ForwardError::Unreachable`].
     async fn introduce(&self, peer: &Peer, timeout_ms: u64) -> Result<PriorKnowledge, ForwardError>;
 
-    /// Stops admitting a node that was introduced, unless it has become a member.
+    /// Undoes `introduce`: stops accepting connections from `peer`, unless it has become a member.
     fn forget(&self, peer: &Peer);
 
-    /// Forgets each peer from the settings that conflicts with a newly admitted node: it has the same ID but another key, or the
-    /// same key but another ID.
+    /// Forgets each peer declared in the settings that conflicts with the given, newly admitted node. Two nodes conflict if they
+    /// have the same ID but different keys, or the same key but different IDs.
     fn forget_conflicting(&self, _peer: &Peer) {}
 
     /// Connects to a member, unless a connection is open already. Returns whether the member was reached and
@@ -64,14 +65,14 @@ pub trait Peers: Send + Sync + 'static {
         self.guard()?.reason()
     }
 
-    /// Why this node reaches no peer, with advice for the operator, if a cause is known. Refusals by other members are not
-    /// reported here, but by `refusal`.
+    /// Explains why this node cannot reach any peer, with advice for the operator. Returns `None` if no cause is known. Refusals
+    /// by other members are reported by `refusal` instead.
     fn isolation_cause(&self) -> Option<String> {
         None
     }
 
-    /// The data directory, start count and boot ID that the node with this key reported in its last hello (connection
-    /// handshake), if this node has received one.
+    /// Returns the process details (data directory ID, start count and boot ID) that the node with this key sent in its last
+    /// hello (connection handshake). Returns `None` if this node has received none.
     fn process_of(&self, key: &PublicKey) -> Option<Process> {
         self.guard()?.process_of(key)
     }

@@ -1,7 +1,8 @@
 //! Timers for periodic checks, aligned so that they fire together.
 //!
-//! A node has dozens of such checks, and waking a thread costs more than most of them do. So each timer fires at multiples of
-//! its period, counted from one common moment. Timeouts and backoffs must not use these timers, which may fire early.
+//! A node runs dozens of periodic checks, and most of them cost less than waking a thread. To share the wakeups, each timer
+//! fires at multiples of its period, counted from a common origin. Timeouts and backoffs must not use these timers, because they
+//! may fire early.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -17,7 +18,8 @@ pub fn align() {
     ORIGIN.get_or_init(Instant::now);
 }
 
-/// Ticks at once, and then at least once in each `period`. Missed ticks are dropped.
+/// Returns a timer that ticks at once, and then once per `period`. The second tick may come early, to align the timer with the
+/// others. Missed ticks are dropped.
 pub fn every(period: Duration) -> Interval {
     let (first, missed) = match ORIGIN.get() {
         Some(origin) => (*origin + round_down(origin.elapsed(), period), MissedTickBehavior::Skip),

@@ -1,13 +1,15 @@
-//! Lets the state machine read committed entries from the log in small batches, while it applies them.
+//! Limits the memory used to apply committed entries, by reading them from the log in small batches.
 //!
-//! openraft 0.10.2 loads a whole committed range into memory before it applies any of it, and up to 1,024 further entries
-//! meanwhile. While a member catches up, or replays its log at a start, that can be gigabytes. So openraft gets such entries without their
-//! requests (`Placeholders`), and [`ApplyFromLog`] reads each of them again just before it is applied. A short range of small
-//! requests, which is the usual case, is read only once.
+//! openraft 0.10.2 loads a whole committed range into memory before it applies any of it, and loads up to 1,024 further entries
+//! meanwhile. That can be gigabytes while a member catches up, or replays its log at startup. So `Placeholders` gives openraft
+//! placeholders: entries whose request is replaced by an empty one. [`ApplyFromLog`] reads each real entry again just before it
+//! is applied. A short range of small requests, which is the usual case, is read only once.
 //!
 //! # Invariants
-//! - A placeholder has the log ID of its entry, and a membership is never replaced, because openraft's replies name both.
-//! - No placeholder reaches the state. A Raft that has a `Placeholders` reader must have an [`ApplyFromLog`] too.
+//!
+//! - A placeholder keeps its entry's log ID, and a membership entry is never replaced. openraft needs log IDs and memberships
+//!   for its replies.
+//! - No placeholder reaches the state machine. A Raft that has a `Placeholders` reader must have an [`ApplyFromLog`] too.
 //! - An entry cannot change between the two reads: it is committed, and the log is never purged past the state.
 
 use std::fmt::Debug;
@@ -26,11 +28,12 @@ use openraft::alias::SnapshotOf;
 use openraft::storage::{EntryResponder, RaftLogReader, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
 
-/// The largest average request size at which a batch of log entries is given to openraft with its requests, and not as
-/// placeholders. At this size, the 1,024 entries that openraft reads ahead take 2 MiB.
+/// If the requests in a batch of log entries average more than this size, openraft gets placeholders (entries with empty
+/// requests) instead, to save memory. At this size, the 1,024 entries that openraft reads ahead take 2 MiB.
 const KEPT_AVERAGE_MAX_BYTES: usize = 2 * 1024;
 
-/// A log reader that leaves large requests out of the entries that openraft is about to apply.
+/// Wraps a log reader to save memory. If the entries that openraft is about to apply are large or many, it returns placeholders:
+/// the same entries with empty requests. `ApplyFromLog` reads the real entries later.
 pub(super) struct Placeholders<R>(pub(super) R);
 
 /// Reads the first entries of a committed range, up to the log's size limit for one read.
@@ -42,7 +45,8 @@ async fn read_committed(log: &mut dyn LimitedRead, range: Range<u64>) -> io::Res
     }
 }
 
-/// The length of the entry's request, if it has one. A placeholder's request is empty.
+/// The size in bytes of the request in a log entry, or `None` for a blank or membership entry. It is 0 for a placeholder, an
+/// entry whose request was dropped to save memory.
 pub(super) fn request_bytes(entry: &Entry) -> Option<usize> {
     match &entry.payload {
         EntryPayload::Normal(Proposal(request)) => Some(request.len()),
@@ -51,7 +55,8 @@ pub(super) fn request_bytes(entry: &Entry) -> Option<usize> {
 }
 
 impl<R: RaftLogReader<TypeConfig>> RaftLogReader<TypeConfig> for Placeholders<R> {
-    /// openraft calls this only to apply entries.
+    /// Streams the entries in `range`, which openraft requests only in order to apply them. The first batch is returned
+    /// unchanged if its requests are small. All other requests are replaced by empty placeholders.
     async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
@@ -76,9 +81,11 @@ impl<R: RaftLogReader<TypeConfig>> RaftLogReader<TypeConfig> for Placeholders<R>
         reads.try_flatten()
     }
 
-    /// Reads a single entry unchanged, and a longer range with placeholders for large requests. openraft reads several entries
-    /// through this method only while it starts: to apply them again, and to find memberships. It then asks for 64 entries at a
-    /// time, whatever their size, and never for an entry that the log lacks.
+    /// Returns a single entry unchanged. A longer range goes through `entries_stream`, which may replace requests with empty
+    /// placeholders.
+    ///
+    /// openraft calls this method with longer ranges only at startup, to apply entries again and to find memberships. It then
+    /// asks for 64 entries at a time, whatever their size, and never for an entry that the log lacks.
     async fn try_get_log_entries<RB>(&mut self, range: RB) -> io::Result<Vec<Entry>>
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
@@ -99,7 +106,8 @@ impl<R: RaftLogReader<TypeConfig>> RaftLogReader<TypeConfig> for Placeholders<R>
     }
 }
 
-/// A log reader whose type is hidden, so that all nodes have the same type of Raft.
+/// A dyn-compatible log reader whose `read` returns one size-limited batch of entries. It erases the reader's type, so that the
+/// type of Raft is the same on all nodes.
 trait LimitedRead: Send + Sync {
     fn read(&mut self, start: u64, end: u64) -> BoxFuture<'_, io::Result<Vec<Entry>>>;
 }
@@ -110,7 +118,8 @@ impl<R: RaftLogReader<TypeConfig>> LimitedRead for R {
     }
 }
 
-/// Wraps the state machine for openraft. Before an entry is applied, it replaces a placeholder with the real entry from the log.
+/// Wraps the state machine for openraft. To save memory, openraft may be given placeholders, which are entries with empty
+/// requests. This wrapper reads the real entry from the log just before it is applied.
 pub struct ApplyFromLog {
     state: StateMachine,
     log: Box<dyn LimitedRead>,
@@ -122,7 +131,8 @@ impl ApplyFromLog {
     }
 }
 
-/// Returns the entries that openraft has asked to apply, with each placeholder replaced.
+/// Streams the entries in `asked`, which openraft wants applied. Each placeholder (an entry with an empty request) is replaced
+/// by the real entry from `log`.
 fn replace_placeholders<S>(
     asked: S,
     log: &mut dyn LimitedRead,

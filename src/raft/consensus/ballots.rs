@@ -11,12 +11,14 @@ use tokio::time::Instant;
 /// The least time between two warnings about failed elections. A warning is not repeated while its cause stays the same.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The last answer of each voter since this node last had a leader.
+/// Each voter's latest answer to this node's vote or pre-vote requests, since this node last had a leader. Used to log why an
+/// election fails.
 #[derive(Debug, Default)]
 pub(super) struct Ballots {
     began: Option<Instant>,
     answers: BTreeMap<NodeId, String>,
-    /// The vote with which this node campaigns. It is cleared when the node next writes a vote to disk.
+    /// The vote that this node has asked others to grant, while it is a candidate. It is cleared when the node next saves any
+    /// vote to disk.
     candidacy: Option<Vote>,
     last_save: Duration,
     warned: Option<(String, Instant)>,
@@ -28,7 +30,7 @@ impl Ballots {
         self.note_answer(voter, request, None);
     }
 
-    /// Notes the answer to a request for a vote or a pre-vote, or that there was none.
+    /// Records how `voter` answered a vote or pre-vote request. A `response` of `None` means that it has not answered.
     pub(super) fn note_answer(
         &mut self,
         voter: NodeId,
@@ -65,9 +67,14 @@ impl Ballots {
         }
     }
 
-    /// Returns the text for a warning about a failing campaign, which lists the voters' answers. Returns `None` unless the
-    /// campaign has lasted for `after`, the answers differ from those in the last warning, and `WARNING_INTERVAL` has passed
-    /// since that warning.
+    /// Returns the voters' answers as text, if it is time to warn that this node's campaign keeps failing. All of these must hold:
+    ///
+    /// - The campaign has lasted at least `after`.
+    /// - The answers differ from those in the last warning.
+    /// - `WARNING_INTERVAL` has passed since that warning.
+    ///
+    /// `last_heard` is the time since a leader's last message. If that message came during the campaign, this forgets the
+    /// answers and returns `None`.
     pub(super) fn lasting_failure(
         &mut self,
         after: Duration,

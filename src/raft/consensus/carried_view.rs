@@ -1,11 +1,12 @@
-//! The leader's view, which heartbeats carry so that an idle follower need not poll for it. The view says when a majority last
-//! confirmed the leader, and how far each member has replicated.
+//! The leader's view: when a majority last confirmed the leader, and how far each member has replicated. Heartbeats carry this
+//! view, so that an idle follower need not poll for it.
 //!
-//! A follower cannot know for how long a heartbeat was delayed. So the leader sends each time in the view as an age, measured at
-//! the moment when it received the follower's previous reply on that stream. The follower subtracts these ages from a moment
-//! before it sent that reply.
+//! A follower cannot know how long a heartbeat was delayed, so the view's times are sent as ages. The leader measures them from
+//! the moment when it received the follower's previous reply on that stream. The follower subtracts them from a moment before it
+//! sent that reply, which can only make them look older.
 //!
 //! # Invariants
+//!
 //! No delay of a heartbeat or a reply makes a follower's state look more recent than it is. The first heartbeat of a stream
 //! carries no view.
 
@@ -14,7 +15,8 @@ use std::time::{Duration, Instant};
 use aspen_model::{LeaderView, MemberProgress};
 use aspen_store::types::Vote;
 
-/// What a leader knew at one moment about its last confirmation by a majority, and about each member's progress.
+/// The leader's knowledge at the moment `taken_at`: when a majority last confirmed its leadership, and how far each member has
+/// replicated.
 #[derive(Debug)]
 pub struct OwnView {
     pub vote: Vote,
@@ -27,8 +29,8 @@ pub struct OwnView {
 }
 
 impl OwnView {
-    /// Converts the times in this view to ages at the moment `origin`. An event after `origin` gets the age
-    /// zero.
+    /// Converts this view to the `LeaderView` that is sent to a follower. Each time becomes an age: how long before `origin` it
+    /// happened. An event after `origin` gets age zero.
     pub fn dated(&self, origin: Instant) -> LeaderView {
         let redate = |ago_ms| {
             let age = (origin + Duration::from_millis(ago_ms)).saturating_duration_since(self.taken_at);

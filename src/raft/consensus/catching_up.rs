@@ -1,8 +1,8 @@
 //! Finds the members that are catching up with the leader, so that the leader does not purge the log entries that they need.
 //!
-//! A member starts to count as catching up when it answers the leader and lacks entries that the leader's snapshot covers. It
-//! stops counting when it has all entries that the leader had applied at the previous check. It still counts during an outage,
-//! because the transfer to it continues afterwards.
+//! A member starts to count as catching up if it is responsive, but lacks entries that the leader's snapshot covers. It stops
+//! counting once it has all entries that the leader had applied at the previous check. It keeps counting during an outage of up
+//! to `OUTAGE_MAX_MS`, because its transfer resumes afterwards.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,12 +12,12 @@ use aspen_model::NodeId;
 use super::membership::matched_index;
 use super::observe::{self, Metrics};
 
-/// A member begins to count as catching up only if it has answered within this time. The time is shorter than
-/// the pause between two checks, so the member was running when the snapshot was made.
+/// A lagging member starts to count as catching up only if it has answered the leader within this time. This is shorter than the
+/// pause between two checks, so such an answer shows that the member was running when the leader's snapshot was made.
 const ANSWERED_WITHIN_MS: u64 = 900;
 
-/// Time without an answer after which a member no longer counts as catching up. A reboot or a reconnect takes
-/// less.
+/// A member that has not answered the leader for this long no longer counts as catching up. It is longer than a reboot or a
+/// reconnect takes.
 const OUTAGE_MAX_MS: u64 = 300_000;
 
 /// The members that were catching up at the last check.
@@ -50,7 +50,8 @@ impl CatchingUp {
     }
 }
 
-/// Whether a member that has answered within `OUTAGE_MAX_MS` lacks entries that this leader has purged, and so needs a snapshot.
+/// Whether any member needs a snapshot, because it lacks entries that this leader has purged. Members that have not answered
+/// within `OUTAGE_MAX_MS` are ignored.
 pub fn awaits_snapshot(metrics: &Metrics) -> bool {
     let purged = metrics.purged.map(|last| last.index);
     let runs = |id| observe::has_answered_within(metrics, id, Duration::from_millis(OUTAGE_MAX_MS));

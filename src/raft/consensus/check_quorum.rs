@@ -1,12 +1,14 @@
-//! Stops the heartbeats of a leader that gets no answers from a majority of the voters.
+//! Pauses the heartbeats of a leader that gets no answers from a majority of the voters, so that another leader can be elected.
 //!
 //! A follower that still hears such a leader never starts an election, even if that follower could reach a majority. openraft
-//! has its own setting for this, `quorum_loss_probe_interval`, but it allows only one election timeout from the sending of the
-//! last answered request. A single slow write on the disks of a majority would then depose the leader.
+//! has its own setting for this, `quorum_loss_probe_interval`, but it is too strict. It waits only one election timeout, counted
+//! from when the last answered request was sent. A single slow disk write on a majority of the voters would then depose the
+//! leader.
 //!
 //! # Invariants
-//! A leader that a majority answers within `quorum_timeout` never stops its heartbeats. After that timeout, it alternately
-//! pauses and sends them, each for `SILENCE_ELECTION_TIMEOUTS`.
+//!
+//! A leader never pauses its heartbeats while a majority answers within `quorum_timeout`. After that timeout, it alternates
+//! between pausing and sending them. Each phase lasts `SILENCE_ELECTION_TIMEOUTS` election timeouts.
 
 use std::time::Duration;
 
@@ -19,20 +21,24 @@ use super::staleness::ConsensusState;
 use super::timings::{RaftTimings, SYNC_TOLERATED};
 use crate::RaftHandle;
 
-/// How long a leader pauses its heartbeats, in election timeouts. Its followers need up to two timeouts to
-/// campaign, and one more for each further attempt.
+/// How long a leader that has lost its majority pauses its heartbeats, in election timeouts. The pause must let its followers
+/// elect a new leader: they need up to two timeouts to campaign, and one more for each further attempt.
 const SILENCE_ELECTION_TIMEOUTS: u32 = 5;
 
-/// The syncs that a follower may have to finish before it answers a new leader promptly: one in progress, the
-/// leader's vote, a truncation and an append.
+/// How many disk syncs a follower may need before it can answer a new leader promptly. They are one already in progress, and one
+/// each for the leader's vote, a log truncation and an append. A new leader waits that much longer for a majority before it
+/// pauses its heartbeats.
 const SYNCS_BEFORE_FIRST_ANSWER_COUNT: u32 = 4;
 
-/// Decides whether one node sends heartbeats.
+/// Decides whether this node, as leader, keeps sending heartbeats. A leader that no majority answers pauses them, so that its
+/// followers can elect another leader.
 #[derive(Debug, Default)]
 pub struct CheckQuorum {
-    /// The term in which the node leads, and since when.
+    /// The term in which this node is the leader, and when it was first seen to lead in that term. It is `None` if the node does
+    /// not lead, or is the only voter.
     elected: Option<(u64, InstantOf<TypeConfig>)>,
-    /// The last term in which a majority has confirmed this leader within its lease.
+    /// The last term in which this node was an established leader: a majority had confirmed it within the leader lease, which is
+    /// the maximum election timeout.
     established: Option<u64>,
 }
 
@@ -75,7 +81,8 @@ fn quorum_timeout(timings: &RaftTimings) -> Duration {
     Duration::from_millis(timings.election_timeout_max_ms + 2 * timings.heartbeat_interval_ms)
 }
 
-/// Whether a leader sends heartbeats when no majority has answered it for the time `unanswered`.
+/// Whether a leader should send heartbeats after the time `unanswered` without an answer from a majority. It is true until
+/// `quorum_timeout`. After that, pausing and sending alternate in phases of `SILENCE_ELECTION_TIMEOUTS` election timeouts.
 fn sends_heartbeats(unanswered: Duration, timings: &RaftTimings) -> bool {
     #[cfg(madsim)]
     if aspen_store::testing::planted::has(aspen_store::testing::planted::Bug::LeadsWithoutQuorum) {

@@ -1,12 +1,13 @@
 //! Wraps the network that Raft uses, to add Aspen's own checks and optimizations.
 //!
 //! The wrapper:
-//! - records for [`QuorumClock`] when each voter answers
-//! - merges commit notifications with the next entries
-//! - answers a new leader's first append (a probe) locally, if the voter's vote has shown where its log ends
+//!
+//! - records in [`QuorumClock`] when each voter answers
+//! - merges commit notifications into the next append request with entries
+//! - answers a new leader's first append (a probe) locally, if the voter's election reply has already shown where its log ends
 //! - keeps waiting for votes that a slow disk delays
-//! - checks the followers' replies
-//! - writes a snapshot when a member needs one
+//! - rejects follower replies that would make openraft panic
+//! - writes a snapshot file when a member needs one
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -40,13 +41,15 @@ use super::staleness::ConsensusState;
 use super::voter_logs::{VoterLog, VoterLogs};
 use crate::RaftHandle;
 
-/// No snapshot is written for a member that has not answered within this time.
+/// The leader writes a snapshot file for a member only if that member has answered within this time.
 const SNAPSHOT_FOR_ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
-/// Pause after a snapshot could not be written. An attempt may read all of the state.
+/// The pause before retrying after a snapshot file could not be written. Attempts are expensive, because each may read the
+/// entire state.
 const SNAPSHOT_RETRY_PAUSE: Duration = Duration::from_secs(5);
 
-/// Time for a voter to finish the sync in progress, and then to sync its vote.
+/// The extra time that a candidate waits for a vote, beyond the request's timeout. It lets a voter with a slow disk finish the
+/// sync in progress, and then sync its vote.
 const VOTE_SYNC_TIMEOUT: Duration = Duration::from_millis(2 * SYNC_STALLED_MS);
 
 /// Wraps a Raft network, so that each of its clients is a [`CheckedClient`].
@@ -77,7 +80,8 @@ impl<N> CheckedNetwork<N> {
         }
     }
 
-    /// Gives the checks of the followers' replies access to the metrics of `raft`, the Raft that uses this network.
+    /// Stores a handle to `raft`'s metrics, which `ReplyCheck` reads to check followers' replies. `raft` must be the Raft that
+    /// uses this network.
     pub(super) fn observe(&self, raft: &RaftHandle) {
         self.followers.metrics.get_or_init(|| raft.metrics());
     }
@@ -120,13 +124,14 @@ where
     }
 }
 
-/// The network client for one peer, with the additions that this module's documentation lists.
+/// Wraps Raft's network client for one peer. It checks and times the peer's replies, merges commit notifications, retries slow
+/// vote requests, and writes a snapshot file if the peer needs one.
 pub(crate) struct CheckedClient<C> {
     client: C,
     target: NodeId,
     clock: Arc<QuorumClock>,
-    /// Releases the commit notifications that this client holds back. It is set only for a client that replicates the log,
-    /// because a client for heartbeats must hold nothing back.
+    /// Signals when to send the commit notifications that this client delays in order to merge them with later entries. It is
+    /// set only for a client that replicates the log, because heartbeats must never be delayed.
     notifier: Option<Arc<CommitNotify>>,
     elections: Arc<Elections>,
     check: ReplyCheck,
@@ -137,7 +142,7 @@ pub(crate) struct CheckedClient<C> {
     writing: Option<Shared<BoxFuture<'static, ()>>>,
 }
 
-/// The requests of one stream that wait for their answers, which come in the same order.
+/// The append requests that were sent on one stream and are not answered yet, oldest first. Replies arrive in the same order.
 #[derive(Default)]
 struct Unanswered(Mutex<VecDeque<Sent>>);
 
@@ -171,7 +176,8 @@ impl<C: NetStreamAppend<TypeConfig>> NetStreamAppend<TypeConfig> for CheckedClie
                 return Ok(futures::stream::iter([Ok(Err(conflict))]).boxed());
             }
             if self.notifier.is_none() {
-                // This client sends only heartbeats. A heartbeat's `prev_log_id` is the last entry that the follower has acknowledged.
+                // This client sends only heartbeats. A heartbeat's `prev_log_id` is the last entry that the follower has
+                // acknowledged, so record it for the check that the follower has not lost entries.
                 self.check.note_matched(first.prev_log_id);
             }
             let requests = futures::stream::iter([first]).chain(input).inspect(move |request| {
@@ -280,8 +286,8 @@ impl<C: NetSnapshot<TypeConfig, SnapshotData = SnapshotData>> NetSnapshot<TypeCo
                 () = self.reader.snapshot_begun() => {}
             }
         }
-        // The snapshot file that is being written may end at a later entry than the snapshot that Raft passed
-        // in. This error makes Raft retry with the current snapshot.
+        // Return an error, so that Raft retries with the current snapshot. The snapshot that Raft passed in had no file, and the
+        // file being written may end at a later entry.
         Err(StreamingError::Unreachable(Unreachable::from_string("the snapshot was not written yet")))
     }
 }

@@ -13,8 +13,8 @@ use futures::{Stream, StreamExt};
 use openraft::raft::AppendEntriesRequest;
 use tokio::sync::Notify;
 
-/// How long a commit notification is held back. It is sent sooner if a reader on a follower waits for the
-/// commit.
+/// How long the leader delays a commit notification, in case it can be merged with the next entries. The notification is sent
+/// sooner if a client or a watch on a follower is waiting for the commit.
 pub const NOTIFICATION_DELAY: Duration = Duration::from_millis(1);
 
 /// Tells the leader's replication streams to stop holding back their commit notifications. A stream otherwise delays a
@@ -26,17 +26,18 @@ pub struct CommitNotify {
 }
 
 impl CommitNotify {
-    /// Sends the held notifications at once.
+    /// Makes all replication streams send their delayed commit notifications now.
     pub fn send(&self) {
         self.release.notify_waiters();
     }
 
-    /// Notes that a client or a watch on a follower waits for the next commit.
+    /// Records that a client or a watch on a follower is waiting for the next commit. The next `send_to_readers` call then sends
+    /// the delayed commit notifications.
     pub fn expect_reader(&self) {
         self.has_readers.store(true, Ordering::Relaxed);
     }
 
-    /// Sends the held notifications if `expect_reader` was called since the last call.
+    /// Sends the delayed commit notifications now, but only if `expect_reader` was called since this method last ran.
     pub fn send_to_readers(&self) {
         if self.has_readers.swap(false, Ordering::Relaxed) {
             self.send();
@@ -44,8 +45,8 @@ impl CommitNotify {
     }
 }
 
-/// Filters a stream of append requests: a commit notification is held back, and dropped if another request
-/// follows in time.
+/// Drops redundant commit notifications (append requests without entries) from a stream. A notification is delayed for up to
+/// `NOTIFICATION_DELAY`, or until `notifier` releases it. If another request arrives meanwhile, that request replaces it.
 pub(crate) fn merge_notifications<S>(
     input: S,
     notifier: std::sync::Arc<CommitNotify>,

@@ -1,10 +1,11 @@
-//! Keeps new elections from interrupting one that waits for slow disks. Also ends a leadership transfer that has failed.
+//! Keeps a new election from interrupting one that is waiting for slow disks. Also ends a leadership transfer that has failed.
 //!
 //! An election needs three disk syncs in a row before the winner's first heartbeat. On slow disks, openraft's timers would start
-//! the next election meanwhile. So after a node has saved a vote, it neither requests nor grants a pre-vote for a multiple of
-//! the time that the save took. On a fast disk that pause ends long before any timer fires.
+//! the next election meanwhile. So after a node has saved a vote, it neither requests nor grants pre-votes for a while. That
+//! pause is `SYNCS_AFTER_VOTE_COUNT` times as long as the save took, so on a fast disk it ends long before any timer fires.
 //!
 //! # Invariants
+//!
 //! Only openraft counts votes. Nothing here can elect a node.
 
 use std::sync::{Mutex, MutexGuard};
@@ -25,7 +26,8 @@ use crate::RaftHandle;
 /// then one on the winner.
 const SYNCS_AFTER_VOTE_COUNT: u32 = 3;
 
-/// An ID that no member has. A vote for this ID ranks below the vote for any real candidate of the same term.
+/// A node ID that no member has. A leader votes for it in order to step down after a failed leadership transfer. Such a vote
+/// ranks below a vote for any real candidate in the same term.
 const NO_CANDIDATE: NodeId = NodeId(0);
 
 /// Tracks the election or the leadership transfer in which this node currently takes part.
@@ -65,12 +67,14 @@ impl Elections {
         self.lock().in_progress_until.is_some_and(|until| Instant::now() < until)
     }
 
-    /// How long the election of this node took, if it leads. It includes a sync on each disk of a majority.
+    /// If this node is the leader, how long its election took. That time includes a disk sync on a majority of the voters, so it
+    /// indicates how slow their disks are.
     pub(super) fn last_duration(&self) -> Duration {
         self.lock().last_duration
     }
 
-    /// Whether answers to this node's request for a vote can still count.
+    /// Whether this node is still campaigning with `vote`, so that answers to its vote request are worth waiting for. That is
+    /// the case while `vote` is the last vote that it saved.
     pub(super) fn awaits(&self, vote: &Vote) -> bool {
         #[cfg(madsim)]
         if planted::has(Bug::SlowVoteAbandoned) {
@@ -83,8 +87,8 @@ impl Elections {
         note(&mut self.lock().ballots);
     }
 
-    /// Logs why this node is not elected, if it has tried for a while. `last_heard` is the time since the
-    /// last message from a leader.
+    /// Logs a warning with the voters' answers if this node has been campaigning without success for `quorum_lost_after_ms`.
+    /// `last_heard` is the time since the last message from a leader.
     pub fn log_failures(&self, timings: &RaftTimings, last_heard: Option<Duration>) {
         if self.is_in_progress() || self.lock().is_saving {
             return;
@@ -104,18 +108,20 @@ impl Elections {
         }
     }
 
-    /// Whether a pre-vote of this node would compete with the node to which it is transferring the leadership. That node may
-    /// still be syncing its vote for the same term.
+    /// Whether this node's `pre_vote` is for the term that the target of its leadership transfer is trying to win. Such a
+    /// pre-vote would compete with the target, which may still be syncing its vote.
     pub(super) fn competes_with_transfer(&self, pre_vote: &Vote) -> bool {
         let term =
             self.lock().transfer.as_ref().map(|(transfer, _)| transfer.from_leader().leader_id().term + 1);
         term == Some(pre_vote.leader_id().term)
     }
 
-    /// Steps down if the target of a transfer has not taken over in time, so that this node can be elected again.
+    /// Steps down if the target of a leadership transfer has not taken over within `quorum_lost_after_ms`, so that this node can
+    /// be elected again.
     ///
-    /// openraft would end the transfer by a campaign of this node, after one election timeout. That is too early for a target
-    /// with a slow disk, and never happens if this node must not campaign, for example because its disk is full.
+    /// On its own, openraft ends a failed transfer by making this node campaign after one election timeout. That is too early
+    /// for a target with a slow disk. It also never happens if this node must not campaign, for example because its disk is
+    /// full.
     pub async fn end_failed_transfer(&self, raft: &RaftHandle, timings: &RaftTimings) {
         #[cfg(madsim)]
         if planted::has(Bug::TransferNeverEnds) {

@@ -1,12 +1,14 @@
-//! With three voters, a follower finds out by itself that an entry is committed, a round trip before the leader can say so.
+//! Lets a follower in a cluster of three voters commit an entry by itself, one round trip before the leader's notification could
+//! arrive.
 //!
-//! The leader announces how far it has flushed its log. An entry that a follower has flushed too is then on a
-//! majority's disks. The follower then raises its commit index as if the leader had told it to. See ADR 0051.
+//! The leader announces how far it has flushed its log. If a follower has flushed an announced entry too, that entry is on two
+//! of the three disks. The follower then raises its commit index as if the leader had told it to. See ADR 0051.
 //!
 //! # Invariants
-//! - A follower commits only an entry of the leader's term, which both have flushed under that leader's vote.
+//!
+//! - A follower commits only an entry of the leader's term, which both nodes have flushed under that leader's vote.
 //! - The leader announces nothing while the membership changes.
-//! - The leader records an entry before it announces it, so that its reads wait for every write that a follower may have
+//! - The leader records an entry before it announces it. Its reads can then wait for every write that a follower may have
 //!   acknowledged.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -24,14 +26,16 @@ use tokio::sync::mpsc;
 use super::observe::Metrics;
 use crate::RaftHandle;
 
-/// With this many voters, the leader and any one follower are a majority.
+/// The number of voters at which followers can commit entries by themselves. With three voters, the leader and any one follower
+/// form a majority.
 const VOTER_COUNT: usize = 3;
 
 /// The leader stops reporting its flushes to followers while its proposed but unapplied writes exceed this size. Reads must wait
 /// for every reported entry, and so would wait for that whole backlog.
 const BACKLOG_MAX_BYTES: usize = 512 * 1024;
 
-/// The last entry that this leader has reported to its followers as flushed, which they may therefore commit by themselves.
+/// Tracks the last entry that this leader has announced to its followers as flushed. Followers may commit announced entries by
+/// themselves. Also tracks the size of the leader's unapplied writes.
 #[derive(Debug, Default)]
 pub struct Announced {
     last: Mutex<Option<LogId>>,
@@ -49,7 +53,8 @@ impl Drop for InBacklog<'_> {
 }
 
 impl Announced {
-    /// The index up to which followers of this leader may have committed.
+    /// The last log index that this node has announced as flushed, if `leader` proposed that entry. Followers may have committed
+    /// up to that index by themselves.
     pub fn index_under(&self, leader: &LeaderIdOf<TypeConfig>) -> Option<u64> {
         self.lock().filter(|announced| announced.leader_id == *leader).map(|announced| announced.index)
     }
@@ -59,8 +64,8 @@ impl Announced {
         InBacklog(self, bytes)
     }
 
-    /// Whether the leader's whole log is likely to be committed within a round trip: the backlog is small,
-    /// and one of `voters` has all committed entries.
+    /// Whether the leader's whole log is likely to be committed within a round trip. That is assumed if its unapplied writes
+    /// take at most `BACKLOG_MAX_BYTES`, and one of `voters` has all committed entries.
     pub fn commits_soon(&self, metrics: &Metrics, voters: &[NodeId]) -> bool {
         let matched = |voter| *metrics.replication.as_ref()?.get(voter)?;
         self.backlog_bytes.load(Ordering::Relaxed) <= BACKLOG_MAX_BYTES
@@ -86,8 +91,10 @@ pub fn is_possible(membership: &StoredMembership) -> bool {
     matches!(&membership.membership().get_joint_config()[..], [voters] if voters.len() == VOTER_COUNT)
 }
 
-/// Returns the entry that this leader may report to its followers as flushed, and the voters to notify. `state` must have been
-/// read after `flush`, so that the membership in `state` is at least as new as the flushed entry.
+/// Returns the entry that this leader may announce as flushed, and the other voters, which should be notified. Returns `None`
+/// unless this node leads a committed membership of three voters, and proposed the flushed entry in its current term.
+///
+/// Read `state` after `flush`, so that the membership in `state` is at least as new as the flushed entry.
 pub fn announcement(
     state: &RaftState<TypeConfig>,
     flush: &FlushPoint<TypeConfig>,
@@ -132,8 +139,8 @@ fn flushed_on_both(announced: LogId, flush: &FlushPoint<TypeConfig>) -> Option<L
     Some(own.min(announced))
 }
 
-/// Commits the entries that the leader reports as flushed, as far as this follower has flushed them too. Returns when the
-/// channel closes or Raft stops.
+/// The follower's loop for committing entries by itself. `announcements` says how far the leader has flushed its log, and an
+/// entry is committed once this follower has flushed it too. Returns when the channel closes or Raft stops.
 pub async fn follow(raft: RaftHandle, mut announcements: mpsc::Receiver<LogId>) {
     let mut flushes = raft.watch_log_progress();
     let mut announced = None;

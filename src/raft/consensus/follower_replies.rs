@@ -24,7 +24,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// would overflow.
 const TERM_MAX: u64 = u64::MAX / 2;
 
-/// A request that awaits its reply.
+/// A record of an append request that was sent to a follower, kept to check and time the reply.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sent {
     pub(super) vote: Vote,
@@ -46,7 +46,7 @@ impl Sent {
     }
 }
 
-/// A reply that openraft must not see.
+/// Why a follower's reply is invalid, and must not be passed to openraft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum BadReply {
     #[error("has lost log entry {0}, which it had acknowledged")]
@@ -59,7 +59,8 @@ pub(super) enum BadReply {
     OwnVote,
 }
 
-/// The state that the reply checks of all network clients share.
+/// The state that all `ReplyCheck`s share: the snapshots sent to each follower, when an error about it was last logged, and
+/// Raft's metrics.
 #[derive(Default)]
 pub(super) struct Followers {
     known: Mutex<BTreeMap<NodeId, Follower>>,
@@ -85,8 +86,8 @@ pub(super) struct ReplyCheck {
     followers: Arc<Followers>,
     node_id: NodeId,
     acknowledged: Option<LogId>,
-    /// The number of snapshots that were sent to this node ID before this client was created. The check ignores those snapshots,
-    /// because they may have gone to an earlier node with the same ID.
+    /// How many snapshots had been sent to this node ID when this `ReplyCheck` was created. Those snapshots do not count as
+    /// entries that the follower must have, because they may have gone to an earlier node with the same ID.
     earlier_snapshots_count: u64,
 }
 
@@ -128,9 +129,11 @@ impl ReplyCheck {
         Ok(())
     }
 
-    /// The last entry that the follower has acknowledged according to openraft's metrics, if this node still has `vote`. This
-    /// check's own record is not enough: when the follower's address changes, openraft keeps its record, but creates a new
-    /// client with a new `ReplyCheck`.
+    /// The last entry that the follower has acknowledged, according to openraft's metrics. Returns `None` if this node's vote is
+    /// no longer `vote`.
+    ///
+    /// `self.acknowledged` is not enough. When the follower's address changes, openraft remembers the follower's progress, but
+    /// creates a new client with an empty `ReplyCheck`.
     fn recorded_under(&self, vote: &Vote) -> Option<LogId> {
         let metrics = self.followers.metrics.get()?.borrow_watched();
         *metrics.replication.as_ref().filter(|_| metrics.vote == *vote)?.get(&self.node_id)?
@@ -144,7 +147,8 @@ impl ReplyCheck {
             .last_snapshot
     }
 
-    /// Logs a bad reply, and returns the error that openraft gets instead.
+    /// Returns the network error that openraft gets in place of a bad reply. Also logs the reply, at most once per
+    /// `LOG_INTERVAL` for each follower.
     pub(super) fn reject(&self, reply: BadReply) -> Unreachable<TypeConfig> {
         let node_id = self.node_id;
         // A higher vote for this node itself is not logged as an error: this node may have been elected again since it sent the

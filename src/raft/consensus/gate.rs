@@ -1,5 +1,5 @@
-//! Decides whether this node may campaign, from its membership stage and its disk's health, and turns
-//! openraft's elections on or off to match.
+//! Turns openraft's elections on or off for this node. Whether the node may campaign depends on its disk's health, and on
+//! whether it has been admitted as a member (its `Stage`).
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard};
@@ -12,14 +12,14 @@ use crate::RaftHandle;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fitness {
     Fit,
-    /// Its disk is full or slow, so it campaigns only if the others have elected no leader for a while.
+    /// The node's disk is full or slow, so it campaigns only if the other voters have elected no leader for a while.
     LastResort,
     Unfit,
 }
 
-/// Turns this node's elections on or off. The node may campaign only if it is fit to lead, and the checks for a rolled-back data
-/// directory have admitted it (`Stage::Member`). Without a [`Guard`](crate::guard::Guard), which runs those checks, only the
-/// fitness counts.
+/// Turns this node's elections on or off. The node may campaign only if it is `Fitness::Fit` and has reached `Stage::Member`.
+/// That stage means that it has passed the checks for a rolled-back data directory, which a [`Guard`](crate::guard::Guard) runs.
+/// Without a guard, only the fitness counts.
 #[derive(Debug)]
 pub struct ElectionGate {
     state: Mutex<(Stage, Fitness)>,
@@ -43,8 +43,8 @@ impl ElectionGate {
         self.is_excluded.load(Ordering::Acquire)
     }
 
-    /// Whether the node can be elected, even if only as a last resort. Such a node may hold the only copy of
-    /// a write, so voters that are starting must wait for it.
+    /// Whether this node is fit to be elected, even if only as a last resort. Voters that are starting up must wait for such a
+    /// node, because it may hold the only copy of a write.
     pub(crate) fn is_electable(&self) -> bool {
         self.lock().1 != Fitness::Unfit
     }

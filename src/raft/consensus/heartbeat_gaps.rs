@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 /// current and the previous window are kept.
 const WINDOW: Duration = Duration::from_secs(30);
 
-/// The longest gaps of the current window and of the one before.
+/// Tracks the longest gap between two messages from the leader, in the current and the previous `WINDOW`.
 #[derive(Debug, Default)]
 pub(super) struct HeartbeatGaps {
     window_began: Option<Instant>,
     current: Duration,
     previous: Duration,
-    /// The sum of all gaps.
+    /// The sum of all gaps ever recorded, which is the total time for which a leader's messages were observed.
     observed: Duration,
 }
 

@@ -1,12 +1,14 @@
-//! Passes the requests of leaders and candidates to Raft, in such a way that a slow disk on this node does not depose the leader.
+//! Passes requests from leaders and candidates to Raft, and keeps a slow disk on this node from deposing the leader.
 //!
-//! While openraft installs a snapshot, it answers no heartbeats until the installation ends. The follower would look dead, so
-//! this module answers those heartbeats itself.
+//! openraft answers no heartbeats while it installs a snapshot. The follower would look dead, so this module answers those
+//! heartbeats itself.
 //!
 //! # Invariants
-//! - This module's answer to a heartbeat acknowledges only entries that are flushed under the leader's vote. It is sent only if
-//!   Raft still had that vote after the heartbeat arrived.
-//! - A follower whose log is stalled accepts no heartbeat, because it cannot be part of a quorum. openraft alone would accept them.
+//!
+//! - When this module answers a heartbeat, it acknowledges only entries that are flushed under the leader's vote. It answers
+//!   only if Raft still had that vote after the heartbeat arrived.
+//! - A follower whose log sync is stalled accepts no heartbeat, because it cannot be part of a quorum. openraft alone would
+//!   accept them.
 //! - While Raft waits for its disk, only about one request with entries is queued on this node. Further requests are not read,
 //!   and so stay with the leader.
 
@@ -27,24 +29,26 @@ use super::observe::{self, Metrics};
 use super::staleness::ConsensusState;
 use crate::RaftHandle;
 
-/// How long openraft gets to answer a heartbeat before this module tries to. openraft's own answer is
-/// cheaper.
+/// How long a follower waits for openraft to answer a heartbeat, before it tries to answer in openraft's place. It waits first
+/// because openraft's own answer is cheaper.
 const OWN_ANSWER_WAIT: Duration = Duration::from_millis(20);
 
-/// After this many bytes of requests, a leader's stream is not read any further until Raft has taken those requests from its
-/// queue. openraft alone would queue 64 requests of any size.
+/// How many bytes of append requests a follower reads from the leader's stream before it waits for Raft to dequeue them.
+/// openraft alone would queue 64 requests of any size.
 const READ_AHEAD_MAX_BYTES: usize = 256 * 1024;
 
-/// Committed entries that may wait to be applied before a follower stops reading appends. A leader's own limit is lower, so this one is
-/// reached only by a follower that applies more slowly than its leader.
+/// A follower stops reading append requests while this many committed entries are waiting to be applied. The leader's own limit
+/// on unapplied entries is lower, so only a follower that applies more slowly than its leader reaches this one.
 pub const UNAPPLIED_MAX_ENTRIES: u64 = 16_384;
 
 type Request = AppendEntriesRequest<TypeConfig>;
 type Answer = Result<AppendResult<TypeConfig>, Fatal<TypeConfig>>;
 
-/// Answers a pre-vote. It is refused while an election waits for slow disks.
+/// Passes a pre-vote request to Raft, and returns its response. The pre-vote is not granted if the election in which this node
+/// last voted may still be waiting for slow disks.
 ///
 /// # Errors
+///
 /// If Raft has stopped.
 pub async fn pre_vote(
     raft: &RaftHandle,
@@ -56,8 +60,8 @@ pub async fn pre_vote(
     Ok(response)
 }
 
-/// Answers a leader's stream of append requests in order, and ends after the first refusal. If this node's log is stalled, the
-/// stream also ends at the next heartbeat, which gets no answer.
+/// Answers a leader's stream of append requests in order. The stream of answers ends after the first refusal. If this node's log
+/// sync is stalled, it also ends at the next heartbeat, which gets no answer.
 pub fn appends(
     raft: RaftHandle,
     consensus: Arc<ConsensusState>,
@@ -84,20 +88,21 @@ pub fn appends(
     answers.flatten().boxed()
 }
 
-/// Reads requests no faster than Raft takes them, and none while too many entries wait to be applied.
+/// Applies backpressure to a leader's append requests. It reads at most about `READ_AHEAD_MAX_BYTES` ahead of Raft, and pauses
+/// while `UNAPPLIED_MAX_ENTRIES` committed entries are waiting to be applied.
 fn paced(
     raft: RaftHandle,
     requests: impl Stream<Item = Request> + Unpin + Send,
 ) -> impl Stream<Item = Request> + Send {
-    // Start the count at its limit, so that even the first request waits for Raft. Raft's queue may still hold requests from an
-    // earlier stream that the leader has abandoned.
+    // Start `queued_bytes` at its limit, so that even the first request waits for Raft's queue to drain. That queue may still
+    // hold requests from an earlier stream that the leader has abandoned.
     stream::unfold(
         (raft, requests, READ_AHEAD_MAX_BYTES),
         |(raft, mut requests, mut queued_bytes)| async move {
             if queued_bytes >= READ_AHEAD_MAX_BYTES {
-                // This empty call returns once Raft has taken all earlier requests: Raft takes its messages in order, and takes
-                // none while its log's queue is full. An error is ignored, because the answers to the requests report that Raft
-                // has stopped.
+                // Wait until Raft has dequeued all earlier requests, by making a call that does nothing. Raft handles its
+                // messages in order, and takes none while its log's queue is full. An error means that Raft has stopped. It is
+                // ignored, because the answers to the requests report that too.
                 raft.with_raft_state(|_| ()).await.ok();
                 queued_bytes = 0;
             }

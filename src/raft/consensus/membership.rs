@@ -58,10 +58,11 @@ pub async fn init(raft: &RaftHandle, own: Peer, others: Vec<Peer>) -> Result<(),
     })
 }
 
-/// Adds a node without a vote and waits until it has caught up. Adding a member again is a no-op.
+/// Adds a node as a learner (a member without a vote), and waits until it has caught up. Adding an existing member changes nothing.
 ///
 /// # Errors
-/// [`ClusterError::NodeIdTaken`] if the ID belongs to another key. It also fails if the node does not catch
+///
+/// [`ClusterError::NodeIdTaken`] if a member with a different public key has this ID. It also fails if the node does not catch
 /// up, or the leadership is lost.
 pub async fn add_learner(raft: &RaftHandle, peer: Peer) -> Result<MembershipChanged, ClusterError> {
     let metrics = observe::metrics(raft);
@@ -81,8 +82,9 @@ pub async fn add_learner(raft: &RaftHandle, peer: Peer) -> Result<MembershipChan
     }
 }
 
-/// Waits until a node has been unresponsive for at least the request timeout, and then returns an error that says so. This ends
-/// the wait for a dead learner to catch up, which would otherwise block the change that replaces it.
+/// Waits until a node has been unresponsive for at least the request timeout, and then returns an `Unreachable` error.
+/// `add_learner` uses this to stop waiting for a dead learner, because that wait would block the membership change that replaces
+/// the learner.
 async fn gone(raft: &RaftHandle, node_id: NodeId) -> ClusterError {
     let silent_for = Duration::from_millis(limits::REQUEST_TIMEOUT_MS).max(answered_within(raft) * 2);
     tokio::time::sleep(silent_for).await;
@@ -93,12 +95,16 @@ async fn gone(raft: &RaftHandle, node_id: NodeId) -> ClusterError {
     ClusterError::Unreachable { node_id, reason }
 }
 
-/// Changes voters and members.
+/// Changes which members are voters, and removes members, as `change` specifies. If an earlier change has left a joint
+/// membership, that is completed first.
 ///
 /// # Errors
-/// [`ClusterError::NoVoters`], [`ClusterError::UnknownNode`], [`ClusterError::CatchingUp`] or
-/// [`ClusterError::Unreachable`] for a new voter that is not caught up. It also fails if the leadership is
-/// lost.
+///
+/// - [`ClusterError::NoVoters`] if no voter would remain.
+/// - [`ClusterError::UnknownNode`] if the change names a node that is not a member.
+/// - [`ClusterError::CatchingUp`] or [`ClusterError::Unreachable`] if a new voter has not caught up.
+///
+/// It also fails if the leadership is lost.
 pub async fn change(raft: &RaftHandle, change: MembershipChange) -> Result<MembershipChanged, ClusterError> {
     finish_joint(raft).await?;
     let checked = observe::metrics(raft);
@@ -127,14 +133,16 @@ pub async fn finish_joint(raft: &RaftHandle) -> Result<MembershipChanged, Cluste
     await_change(raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new()), true)).await
 }
 
-/// The voters, or the new ones of a joint membership.
+/// Returns the current voters. During a joint membership, it returns only the new voter set.
 pub fn newest_voters(metrics: &Metrics) -> BTreeSet<NodeId> {
     metrics.membership_config.get_joint_config().last().cloned().unwrap_or_default()
 }
 
-/// Refuses a change that would fail, or leave too few voters that answer. Returns the new voters if they change.
+/// Checks a membership change without making it. It refuses a change that would fail, or that would leave no responsive majority
+/// and is not forced. It waits for new voters to catch up. Returns the new voter set, or `None` if the voters stay the same.
 ///
 /// # Errors
+///
 /// The same errors as [`change`].
 pub async fn ensure_possible(
     raft: &RaftHandle,
@@ -180,8 +188,9 @@ async fn once_committed(raft: &RaftHandle, seen: &Metrics) -> Result<MembershipC
     }
 }
 
-/// Changes the voters in two log entries, the joint and the final membership, and then removes the members in
-/// a third.
+/// Writes a membership change to the log. If `voters` is given, it writes the joint membership and then the final one. If
+/// `remove` is not empty, a further entry removes those members. Returns the last membership written, or `changed` if there was
+/// nothing to write.
 async fn write_in_steps(
     raft: &RaftHandle,
     mut changed: MembershipChanged,
@@ -199,11 +208,10 @@ async fn write_in_steps(
     Ok(changed)
 }
 
-/// Commits the joint membership of the current voters and the new ones.
+/// Commits the joint membership of the current voters and the new `voters`.
 ///
-/// openraft would skip the joint membership if every old majority overlaps every new one. A leader could then
-/// commit a change without a majority of the old voters, for example remove the other one of two voters by
-/// itself.
+/// This step is explicit because openraft would skip it if every old majority overlaps every new one. A leader could then commit
+/// a change without a majority of the old voters. For example, one of two voters could remove the other by itself.
 async fn enter_joint(
     raft: &RaftHandle,
     voters: &BTreeSet<NodeId>,
@@ -219,7 +227,8 @@ async fn enter_joint(
     await_change(raft.append_membership(joint, EntryPayload::Blank, [unchanged])).await
 }
 
-/// Waits until this node, if it leads, has committed an entry of its own term. openraft refuses a change before that.
+/// If this node is the leader, waits up to `FIRST_COMMIT_TIMEOUT_MS` until it has committed an entry in its own term. openraft
+/// refuses membership changes until then.
 pub(super) async fn await_established(raft: &RaftHandle) {
     let is_established = |metrics: &Metrics| {
         metrics.state != ServerState::Leader
@@ -232,8 +241,8 @@ pub(super) async fn await_established(raft: &RaftHandle) {
     wait.metrics(is_established, "the leader has committed an entry").await.ok();
 }
 
-/// The error for a step that failed after an earlier step was logged. It reports an unknown outcome, because
-/// the step's own error would claim that nothing has changed.
+/// Logs `error` and replaces it with `OutcomeUnknown`. Used if a membership change fails after one of its steps is already in
+/// the log, because the original error would wrongly imply that nothing has changed.
 fn partly_written(error: ClusterError) -> ClusterError {
     tracing::warn!("a membership change was only partly written: {error}");
     KvError::OutcomeUnknown { waited_ms: 0 }.into()
@@ -258,10 +267,11 @@ fn has_same_addresses(known: &NodeInfo, reported: &NodeInfo) -> bool {
         && addresses(known) == addresses(reported)
 }
 
-/// Writes the members' changed addresses to the membership. The voters and the members' keys do not change.
+/// Updates the membership with the addresses of those `peers` that have moved. The voters and the members' keys do not change.
 ///
 /// # Errors
-/// Errors after losing leadership or while another membership change is in progress.
+///
+/// If the leadership is lost, or another membership change is in progress.
 pub async fn note_addresses(raft: &RaftHandle, peers: Vec<Peer>) -> Result<MembershipChanged, ClusterError> {
     let metrics = observe::metrics(raft);
     let moved = moved(&metrics, peers);
@@ -307,9 +317,11 @@ pub fn current(metrics: &Metrics) -> MembershipChanged {
     }
 }
 
-/// Waits until a node has the log up to `index`, and has answered a request that was sent after this call
-/// began. An earlier answer would not prove that the node still runs. If catching up takes long, the node
-/// must also get the entries that were written meanwhile.
+/// Waits up to `bound_ms` until a node has the log up to `index`, and has answered a request sent after this call began. An
+/// earlier answer would not prove that the node is still running.
+///
+/// If reaching `index` takes longer than `CAUGHT_UP_WITHIN`, the target moves to the leader's current last entry, and the wait
+/// continues.
 async fn await_log_at(
     raft: &RaftHandle,
     node_id: NodeId,
@@ -342,7 +354,8 @@ async fn await_log_at(
     Err(ClusterError::CatchingUp { node_id, matched, needed: index, waited_ms: bound_ms })
 }
 
-/// The last log index that a node is known to have on disk. Only a leader knows.
+/// The last log index that a node is known to have on disk. It is `None` if this node is not the leader, because only the leader
+/// tracks replication.
 pub fn matched_index(metrics: &Metrics, node_id: NodeId) -> Option<u64> {
     let matched = metrics.replication.as_ref()?.get(&node_id)?;
     matched.as_ref().map(|log_id| log_id.index())
@@ -379,7 +392,7 @@ fn translate(error: WriteError) -> ClusterError {
         ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_)) => {
             ClusterError::ChangeInProgress
         }
-        // A new leader commits its first entry within a moment, so the caller gets an error that it retries.
+        // This leader is new, and has not committed an entry yet. It will do so shortly, so return an error that the caller retries.
         ClientWriteError::ChangeMembershipError(error @ ChangeMembershipError::UncommittedLeaderLog(_)) => {
             no_leader(&error.to_string()).into()
         }

@@ -13,17 +13,18 @@ use openraft::{Instant, RaftMetrics, ServerState};
 use super::timings::RaftTimings;
 use crate::RaftHandle;
 
-/// A node's view of its Raft at one moment.
+/// openraft's metrics: a snapshot of this node's Raft state, such as its term, leader, membership and replication progress.
 pub type Metrics = RaftMetrics<TypeConfig>;
 
-/// Where a request has to go.
+/// Where to send a request that needs the leader, or why it cannot be sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Route {
-    /// This node leads, and a quorum has answered it within `quorum_lost_after_ms`, or it has just been elected.
+    /// Handle the request here, because this node is the leader. It was just elected, or a quorum has answered it within
+    /// `quorum_lost_after_ms`.
     Local,
-    /// Another node leads, as far as this one knows.
+    /// Forward the request to this other node, which is the leader as far as is known.
     Remote(NodeId),
-    /// No node is known to lead, for this reason.
+    /// There is no usable leader: none is known, or this node leads but has lost its quorum. The text explains why.
     NoLeader(String),
     /// The node belongs to no cluster.
     NotInitialized,
@@ -42,7 +43,8 @@ pub fn with_metrics<T>(raft: &RaftHandle, at: impl FnOnce(&Metrics) -> T) -> T {
     at(&raft.metrics().borrow_watched())
 }
 
-/// Decides where a request has to go.
+/// Decides from Raft's metrics whether a request that needs the leader is handled here, is forwarded to another node, or cannot
+/// be served now.
 pub fn route(metrics: &Metrics, timings: &RaftTimings) -> Route {
     if let Err(fatal) = &metrics.running_state {
         return Route::Stopped(fatal.to_string());
@@ -88,7 +90,8 @@ pub fn unheard_for(metrics: &Metrics, node_id: NodeId) -> Option<Duration> {
     Some(Instant::elapsed(&**heard))
 }
 
-/// If this node leads: the last entry that is both committed and acknowledged by this member.
+/// The last committed entry that the member `node_id` has acknowledged. It is `None` if this node is not the leader, or knows of
+/// no such entry.
 pub fn acknowledged_by(metrics: &Metrics, node_id: NodeId) -> Option<LogId> {
     let acknowledged = (*metrics.replication.as_ref()?.get(&node_id)?)?;
     let committed = metrics.local_committed?;
@@ -134,12 +137,14 @@ pub fn role(metrics: &Metrics) -> Role {
     }
 }
 
-/// Time since a quorum last answered this leader, if that time exceeds `quorum_lost_after_ms`.
+/// If this leader has lost its quorum, returns the time since a quorum last answered. The quorum counts as lost once that time
+/// exceeds `quorum_lost_after_ms`.
 fn quorum_lost_for(metrics: &Metrics, timings: &RaftTimings) -> Option<Duration> {
     if voters(metrics).all(|voter| voter == metrics.id) {
         return None;
     }
-    // If no quorum has acknowledged this leader yet, the quorum does not count as lost: one has just elected it.
+    // Return `None` if no quorum has acknowledged this leader yet. A quorum has only just elected it, so the quorum does not
+    // count as lost.
     let silent = Instant::elapsed(&**metrics.last_quorum_acked.as_ref()?);
     (silent > Duration::from_millis(timings.quorum_lost_after_ms())).then_some(silent)
 }

@@ -3,8 +3,10 @@
 //! On a real node, operations go through the Raft actor, which owns the [`Sequencer`]. The simulation calls the sequencer directly.
 //!
 //! # Invariants
-//! - One operation runs at a time, and a second one is refused at once. There is one exception: an operation that a caller has
-//!   requested waits for its turn if the running one is automatic (`NoteAddresses` or `FinishJoint`).
+//!
+//! - One operation runs at a time, and a second one is normally refused at once.
+//! - The exception is a caller's operation that arrives while an automatic one (`NoteAddresses` or `FinishJoint`) is running. It
+//!   waits for its turn.
 //! - An operation that has begun continues even if its caller gives up.
 
 use std::sync::Arc;
@@ -16,15 +18,15 @@ use tokio::sync::{Mutex, oneshot};
 use super::{membership, observe};
 use crate::RaftHandle;
 
-/// An operation gave no answer in time. It may still take effect.
+/// The error for a membership operation whose result did not arrive in time. The operation may still take effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the membership change timed out")]
 pub struct Unfinished;
 
-/// A change of the membership. All but `Init` need the leader.
+/// An operation that changes the membership. All except `Init` must run on the leader.
 #[derive(Clone, Debug, derive_more::Display)]
 pub enum Operation {
-    /// Makes a cluster whose voters are this node and others.
+    /// Bootstraps a cluster whose voters are this node and `others`.
     #[display("init")]
     Init {
         /// This node.
@@ -35,9 +37,9 @@ pub enum Operation {
     /// Adds a node without a vote.
     #[display("add learner {}", _0.node_id)]
     AddLearner(Peer),
-    /// Changes voters and members.
+    /// Changes which members are voters, and removes members.
     Change(MembershipChange),
-    /// Records the addresses of members.
+    /// Updates the addresses of these members in the membership.
     #[display("record addresses")]
     NoteAddresses(Vec<Peer>),
     /// Completes a joint membership, so that only its new voters remain voters.
@@ -52,8 +54,8 @@ pub type OperationResult = Result<MembershipChanged, ClusterError>;
 pub type OperationReply = oneshot::Sender<OperationResult>;
 
 impl Operation {
-    /// Whether a caller requested this operation. The leader starts the other kinds by itself, and retries
-    /// them until they succeed.
+    /// Whether this kind of operation is requested by a caller, as opposed to automatic. The leader starts the automatic kinds,
+    /// `NoteAddresses` and `FinishJoint`, by itself, and retries them until they succeed.
     pub fn is_requested(&self) -> bool {
         !matches!(self, Self::NoteAddresses(_) | Self::FinishJoint)
     }
@@ -75,22 +77,26 @@ impl Operation {
     }
 }
 
-/// Runs operations one at a time.
+/// Runs membership operations one at a time.
 pub struct Sequencer {
     raft: RaftHandle,
-    /// Held by an operation that a caller has requested, while it waits for its turn and while it runs.
+    /// Allows only one caller-requested operation at a time. Such an operation holds this lock both while it waits for `change`
+    /// and while it runs.
     requested: Arc<Mutex<()>>,
     /// Held by the operation that is running, whether requested or automatic.
     change: Arc<Mutex<()>>,
 }
 
 impl Sequencer {
-    /// The sequencer of a node. There must be only one.
+    /// Creates the sequencer for `raft`. A node must have only one sequencer.
     pub fn new(raft: RaftHandle) -> Self {
         Self { raft, requested: Arc::default(), change: Arc::default() }
     }
 
-    /// Starts an operation in a task of its own, or refuses it because another one is in progress. It does not wait.
+    /// Spawns a task that runs `operation` and sends its result to `reply`. This call does not wait.
+    ///
+    /// If another operation is in progress, `reply` gets `ChangeInProgress` at once. The exception is a caller's operation that
+    /// arrives during an automatic one: it runs afterwards.
     pub fn begin(&self, operation: Operation, reply: OperationReply) {
         let is_requested = operation.is_requested();
         let lock = if is_requested { &self.requested } else { &self.change };
@@ -110,7 +116,7 @@ impl Sequencer {
     }
 }
 
-/// Submits operations to a node's [`Sequencer`]. Clones share it.
+/// A handle for submitting membership operations to a node's [`Sequencer`]. Clones use the same sequencer.
 #[derive(Clone)]
 pub struct Operations(Arc<dyn Fn(Operation, OperationReply) + Send + Sync>);
 
@@ -126,10 +132,11 @@ impl Operations {
         Self(Arc::new(submit))
     }
 
-    /// Submits an operation and waits for its result.
+    /// Submits a membership operation, and waits up to `bound` for its result.
     ///
     /// # Errors
-    /// The outer error if no result came within `bound`, the inner one if the operation was refused.
+    ///
+    /// `Err(Unfinished)` if no result arrived in time. `Ok(Err(_))` if the operation was refused or failed.
     pub async fn run(&self, operation: Operation, bound: Duration) -> Result<OperationResult, Unfinished> {
         let (reply, result) = oneshot::channel();
         (self.0)(operation, reply);

@@ -1,10 +1,13 @@
 //! Tracks when a majority of the voters last accepted this node as their leader.
 //!
-//! openraft tracks such a time as well, but Aspen cannot use it, for two reasons. openraft does not see the heartbeats that
-//! confirm a read (`read_quorum.rs`). It also counts the replies to first appends that this node has made up locally, without
-//! asking the voter (`voter_logs.rs`).
+//! openraft tracks such a time too, but Aspen cannot use it, for two reasons:
+//!
+//! - openraft does not see the heartbeats that confirm a read (`read_quorum.rs`).
+//! - A new leader answers some of its own first append requests locally, without asking the voter (`voter_logs.rs`). openraft
+//!   counts those made-up replies as real.
 //!
 //! # Invariants
+//!
 //! The recorded time is never later than the real confirmation, because it is taken before a request leaves this node.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -22,7 +25,7 @@ pub struct QuorumClock {
     accepted: Mutex<BTreeMap<NodeId, Accepted>>,
 }
 
-/// The timing of this leader's last request that another node has accepted.
+/// The vote, send time and round trip of the latest request for which a peer accepted this node as its leader.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Accepted {
     pub(super) vote: Vote,
@@ -35,8 +38,8 @@ pub(super) struct Accepted {
 const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(1);
 
 impl QuorumClock {
-    /// The latest time at which a majority of the voters is known to have followed this node; absent if it does not
-    /// lead or was not answered yet.
+    /// The latest time at which a majority of the voters is known to have accepted this node as their leader. It is `None` if
+    /// this node is not the leader, or no majority has answered it yet.
     pub fn confirmed_at(&self, metrics: &Metrics) -> Option<Instant> {
         let now = Instant::now();
         let accepted = self.lock();
@@ -73,12 +76,12 @@ impl QuorumClock {
         (nodes.into(), if first == Duration::MAX { Duration::ZERO } else { first })
     }
 
-    /// Whether a node has accepted a request that was sent within `UNRESPONSIVE_AFTER`.
+    /// Whether `node` has accepted a request that this leader sent within the last `UNRESPONSIVE_AFTER`.
     pub fn is_responsive(&self, node: NodeId) -> bool {
         self.has_answered_within(node, UNRESPONSIVE_AFTER)
     }
 
-    /// Whether a node has accepted a request that was sent within this time.
+    /// Whether `node` has accepted a request that this leader sent less than `time` ago.
     pub(super) fn has_answered_within(&self, node: NodeId, time: Duration) -> bool {
         self.lock().get(&node).is_some_and(|last| last.sent_at.elapsed() < time)
     }

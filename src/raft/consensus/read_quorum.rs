@@ -1,12 +1,13 @@
-//! Asks voters whether they still follow this node, so that a linearizable read can trust this node's state.
+//! Asks voters whether they still accept this node as their leader, so that a linearizable read can trust this node's state.
 //!
 //! openraft's own confirmation sends a heartbeat to every voter. This module asks only as many voters as a majority needs, the
 //! fastest first. It asks the remaining voters if an answer is late or a voter refuses.
 //!
 //! # Invariants
-//! - A voter counts only if it has followed this node, in this term, after the read began.
-//! - A leader asks only while its lease from a majority is valid. The question is a heartbeat, so a leader without a majority
-//!   would keep the voters that it asks from starting an election.
+//!
+//! - A voter counts only if it has accepted this node as leader, in this term, after the read began.
+//! - A leader asks only while its lease is valid, that is, while a majority has confirmed it recently. Each question is a
+//!   heartbeat, so a leader without a majority would keep those voters from starting an election.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -25,17 +26,18 @@ use tokio::time::Instant;
 
 use super::quorum_clock::QuorumClock;
 
-/// The remaining voters are asked too if no majority has answered within twice the fastest voter's last round
-/// trip plus this margin.
+/// To confirm its leadership for a read, the leader first asks only the fastest voters. It asks all others too after twice the
+/// fastest voter's last round trip plus this margin.
 const ASK_ALL_MARGIN: Duration = Duration::from_millis(5);
 
-/// The longest wait before the remaining voters are asked too.
+/// The longest time that a leadership confirmation waits for the fastest voters, before it asks all other voters too.
 const ASK_ALL_AFTER_MAX: Duration = Duration::from_millis(100);
 
 /// Longest wait for one voter's answer. The read's own timeout usually expires first.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Idle time after which a network client is dropped. The peer closes an idle stream after twice this time.
+/// How long an unused network client stays in the pool before it is dropped. The peer closes an idle stream only after twice
+/// this time.
 const CLIENT_IDLE_TIMEOUT: Duration = Duration::from_millis(limits::STREAM_IDLE_MS);
 
 /// Sends a node a heartbeat under this leader's vote, and returns whether the node still accepts that leader.
@@ -49,7 +51,8 @@ pub struct ReadQuorum {
 }
 
 impl ReadQuorum {
-    /// Asks the voters over `network`, which must report their replies to `clock`.
+    /// Creates a `ReadQuorum` that will contact the voters through `network`. `network` must record their replies in `clock`,
+    /// which is used to pick the fastest voters.
     pub(crate) fn over<N>(network: N, clock: Arc<QuorumClock>) -> Self
     where
         N: RaftNetworkFactory<TypeConfig> + Clone,
@@ -59,8 +62,9 @@ impl ReadQuorum {
         Self { ask: Arc::new(ask), clock }
     }
 
-    /// Whether a majority follows this node's vote. `followers` are the nodes already known to follow it, this node
-    /// included.
+    /// Returns whether a majority of the voters still accepts this node as the leader under `vote`. It sends heartbeats to as
+    /// many voters as needed, the fastest first. `followers` are the nodes that have already confirmed, including this node, and
+    /// are not asked.
     pub async fn confirm(
         &self,
         vote: Vote,
@@ -106,7 +110,7 @@ impl ReadQuorum {
     }
 }
 
-/// A pool of network clients for other nodes, which are reused between confirmations.
+/// A pool of network clients for other nodes, so that successive leadership confirmations reuse them.
 #[derive(Clone)]
 struct Clients<N: RaftNetworkFactory<TypeConfig>> {
     network: N,

@@ -8,10 +8,10 @@
 
 use metrics::Counter;
 
-/// Answers of peers to Raft's messages, by kind and result. Must stay stable.
+/// The name of the counter of Raft requests sent to peers, labelled by kind and result. It must stay stable.
 pub const RPCS_TOTAL: &str = "aspen_transport_rpcs_total";
 
-/// Connections dialed, by result. Must stay stable.
+/// The name of the counter of attempts to connect to peers, labelled by result. It must stay stable.
 pub const DIALS_TOTAL: &str = "aspen_transport_dials_total";
 
 /// A kind of Raft request.
@@ -52,7 +52,7 @@ impl Rpc {
 /// A network operation, which is counted as a success or a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Traffic {
-    /// An attempt to connect, which succeeds when the peer's hello arrives.
+    /// An attempt to connect to a peer. It succeeds when the peer's hello, the first message on a connection, arrives.
     Dial,
     /// A request to a peer, which succeeds when the peer answers.
     Rpc(Rpc),
@@ -64,8 +64,8 @@ impl Traffic {
         self.counter(is_ok).increment(1);
     }
 
-    /// Begins an attempt that is counted when it ends. If Raft drops the attempt after a timeout, it counts
-    /// as failed.
+    /// Returns a guard that counts this operation when the guard is ended or dropped. A guard that is just dropped, as when Raft
+    /// times out the request, counts a failure.
     pub fn begin(self) -> Attempt {
         Attempt { traffic: self, is_ok: false }
     }
@@ -77,7 +77,7 @@ impl Traffic {
         }
     }
 
-    /// The name and the labels of the series that counts this result, as a node exports them.
+    /// Returns the Prometheus series, as `name{labels}`, that counts this operation's successes (if `is_ok`) or failures.
     pub fn series(self, is_ok: bool) -> String {
         let result = result(is_ok);
         match self {

@@ -1,19 +1,20 @@
-//! Decides when a snapshot is made and how far the log is purged. openraft's own policy can only count entries.
+//! Decides when a snapshot is made and how far the log is purged. It replaces openraft's own policy, which can only count entries.
 //!
-//! A snapshot is made after `raft.snapshot_every_entries` entries or `raft.snapshot_every_bytes` bytes. The larger the state,
-//! the more entries lie between snapshots, because a member that needs purged entries must be sent the whole state. A snapshot
-//! is also made after the state's file has shrunk, so that the disk space of the old snapshot and of the log is freed too.
+//! A snapshot is made after `raft.snapshot_every_entries` entries or `raft.snapshot_every_bytes` bytes. The entry count is
+//! scaled up for a large state, because a member that needs purged entries must be sent the whole state. A snapshot is also made
+//! after the state's file has shrunk, to free the disk space of the old snapshot and the log too.
 //!
-//! With three or more voters, such a snapshot is only a checkpoint of the state, and copies nothing. With fewer voters, it is a
-//! full copy of the state, which the command `repair` needs. A copy is expensive, so it is made only once the log is about as
-//! large as the previous copy.
+//! With three or more voters, a snapshot is only a checkpoint of the state, and copies nothing. With fewer voters, it is a full
+//! copy of the state, which the `repair` command needs. A copy is expensive, so it is made only once the log is about as large
+//! as the previous copy.
 //!
-//! A leader defers snapshots while a member catches up. The snapshot that is being sent to that member then stays the current
-//! one, and the log entries after it still exist when it has arrived.
+//! A leader defers snapshots while a member catches up. The snapshot being sent to that member then stays current, and the
+//! entries after it are still in the log when the transfer ends.
 //!
 //! # Invariants
-//! The log is checked every `SNAPSHOT_CHECK_INTERVAL_MS`. Bytes that were applied before the node started are not counted, so
-//! the log may exceed its limit by that amount until the first snapshot after a start.
+//!
+//! The log is checked every `SNAPSHOT_CHECK_INTERVAL_MS`. Bytes that were applied before the node started are not counted. So
+//! until the first snapshot after a start, the log may exceed its limit by that amount.
 
 use std::time::Duration;
 
@@ -32,27 +33,27 @@ use crate::RaftHandle;
 /// checks at each start, and which a leader sends to followers that were offline.
 pub const SNAPSHOT_EVERY_BYTES: u64 = 128 * 1024 * 1024;
 
-/// Bytes of log entries kept although a snapshot covers them. A follower that was briefly away needs no
-/// snapshot.
+/// How many bytes of log entries to keep after a snapshot has covered them. A follower that was briefly offline can then catch
+/// up from the log, without a snapshot.
 const LOG_KEPT_BEHIND_SNAPSHOT_BYTES: u64 = 64 * 1024 * 1024;
 
 /// Scales the number of entries between snapshots with the size of the state. If the state's file is N times this size, the
 /// configured number of entries is multiplied by N, up to `ENTRIES_FACTOR_MAX`.
 const STATE_STEP_BYTES: u64 = 32 * 1024 * 1024;
 
-/// The largest multiplier of the configured number of entries. It is limited because a node reads its whole
-/// log at startup.
+/// The largest factor by which a large state multiplies the configured number of entries between snapshots. It is limited
+/// because a node reads its whole log at startup.
 const ENTRIES_FACTOR_MAX: u64 = 10;
 
-/// The additional log that is kept for a member that catches up, as a multiple of the size of the state's file. It is enough if new
-/// writes arrive at up to two thirds of the bandwidth to that member.
+/// While a member catches up, the leader lets its log grow by up to this many times the size of the state file before it makes a
+/// snapshot. That is enough if new writes take at most two thirds of the bandwidth to that member.
 const CATCH_UP_LOG_FACTOR: u64 = 2;
 
-/// The number of new entries at which a deferred snapshot is made anyway, because the log's index takes
-/// memory for each entry.
+/// A deferred snapshot is made anyway once this many entries have been applied since the last one, because the log's in-memory
+/// index grows with each entry.
 const DEFERRED_MAX_ENTRIES: u64 = 5_000_000;
 
-/// Pause between two checks of how many bytes were applied since the last snapshot.
+/// The pause between two checks of whether to make a snapshot or purge the log.
 const SNAPSHOT_CHECK_INTERVAL_MS: u64 = 1_000;
 
 /// Makes snapshots and purges the log, so that the log stays within its limits. Runs until Raft ends.
@@ -130,45 +131,51 @@ fn entries_between_snapshots(configured: u64, state_bytes: u64) -> u64 {
     configured * (state_bytes / STATE_STEP_BYTES).clamp(1, ENTRIES_FACTOR_MAX)
 }
 
-/// How many bytes must be logged after a snapshot that copies the state, before another copy is worth its cost. It is zero for a
-/// small state. It is also zero if disk space is short: a growing log could then leave no space for the next copy, which may be
-/// twice as large.
+/// Returns how many bytes must be logged before another full copy of the state is worth its cost. That is the previous copy's
+/// size, `copy_bytes`, minus `STATE_STEP_BYTES`, so it is zero for a small state.
+///
+/// It is also zero if disk space is short. A growing log could then leave no space for the next copy, which may be twice as large.
 fn log_min_bytes(copy_bytes: Option<u64>, spare_disk_bytes: u64) -> u64 {
     copy_bytes.filter(|bytes| spare_disk_bytes / 3 >= *bytes).unwrap_or(0).saturating_sub(STATE_STEP_BYTES)
 }
 
-/// How many more bytes of log to keep while a snapshot is deferred for a member that catches up. Returns `None` if the snapshot
-/// must not be deferred, because the disk might later lack the space to copy the state.
+/// Returns by how many bytes the log may exceed its limit while a snapshot is deferred for a member that is catching up. Used if
+/// snapshots are full copies of the state. Returns `None` if the snapshot must not be deferred, because the disk might later
+/// lack the space for that copy.
 fn catch_up_bytes(state_bytes: u64, spare_disk_bytes: u64) -> Option<u64> {
     (spare_disk_bytes >= 2 * state_bytes.max(STATE_STEP_BYTES)).then_some(CATCH_UP_LOG_FACTOR * state_bytes)
 }
 
-/// The bytes of requests that this process has applied, and the last applied index.
+/// The state machine's progress at one moment: the total request bytes applied since this process started, and the last applied
+/// log index.
 #[derive(Clone, Copy, Debug, Default)]
 struct Applied {
     bytes: u64,
     index: Option<u64>,
 }
 
-/// The action that keeps the log within its limits.
+/// What must be done now to keep the log within its limits: make a snapshot, or purge old entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Need {
     Snapshot,
     Purge { upto: u64 },
 }
 
-/// The limits of the log, and the progress that earlier checks have seen.
+/// Decides at each check whether to make a snapshot or purge the log. It holds the log's size limits, and the progress that
+/// earlier checks have seen.
 struct LogBounds {
     every_entries: u64,
     every_bytes: u64,
-    /// While a member catches up: the bytes by which the log may exceed `every_bytes`.
+    /// While a snapshot is deferred for a member that is catching up, how many bytes beyond `every_bytes` may be logged.
+    /// Otherwise `None`.
     deferred_by_bytes: Option<u64>,
-    /// The bytes that must be logged after the last snapshot before `every_entries` and `every_bytes` apply.
+    /// The minimum bytes to log between two snapshots, even if `every_entries` or `every_bytes` is reached earlier. It keeps
+    /// expensive full copies of the state rare.
     log_min_bytes: u64,
-    /// Whether the cluster is small enough that its snapshot must be a full copy of the state, for the command `repair`, but the
-    /// current snapshot is only a checkpoint. This happens after voters were removed.
+    /// Whether a new snapshot is needed because the current one is only a checkpoint, but must be a full copy of the state. The
+    /// `repair` command needs such a copy in a cluster with fewer than three voters. This case arises after voters were removed.
     lacks_copy: bool,
-    /// The applied position at the first check.
+    /// The applied bytes and index when this process first checked the log's size.
     began: Option<Applied>,
     snapshot: Option<u64>,
     /// The applied index at which a snapshot was last asked for.
@@ -203,10 +210,11 @@ impl LogBounds {
         let is_first_check = self.began.is_none();
         let began = *self.began.get_or_insert(Applied { index: now.index.or(Some(0)), ..now });
         if snapshot != self.snapshot {
-            // openraft ignored triggers while it built this snapshot, so no request is pending any more.
+            // A new snapshot has appeared. Clear `asked_at`, because openraft ignored any snapshot requests while it built this
+            // one, so none is pending.
             (self.snapshot, self.asked_at) = (snapshot, None);
-            // openraft does not purge the log entries that are covered by the checkpoint that it finds at startup. So the first
-            // check requests that purge.
+            // On the first check, always request a purge. openraft does not purge the entries covered by the checkpoint that it
+            // finds at startup.
             let at_start = is_first_check.then_some(LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES);
             let kept = kept_entries(self.at_last_snapshot.unwrap_or(began), now).or(at_start);
             self.since = now;
@@ -220,7 +228,8 @@ impl LogBounds {
         let is_due = match self.deferred_by_bytes {
             None if covered < self.shrunk_at || self.lacks_copy && self.asked_at.is_none() => true,
             None => {
-                // The bytes from before the node started are not counted, so they are estimated.
+                // `bytes` omits the entries that were applied before this process started. So also estimate the bytes since the
+                // last snapshot from the entry count and the average entry size.
                 let estimate = entries.saturating_mul(entry_bytes(began, now).unwrap_or(0));
                 let is_log_long_enough =
                     bytes.max(estimate) >= self.log_min_bytes || entries >= DEFERRED_MAX_ENTRIES;
@@ -232,8 +241,8 @@ impl LogBounds {
             }
         };
         if is_due {
-            // The snapshot is requested only once. If it fails, the next request comes when the log has grown
-            // by the same amount again.
+            // Reset the counts, so that this snapshot is requested only once. If it fails, the next request comes when the log
+            // has grown by the same amount again.
             (self.since, self.asked_at) = (now, now.index);
             return Some(Need::Snapshot);
         }
@@ -241,9 +250,11 @@ impl LogBounds {
     }
 }
 
-/// How many entries to keep in the log although a snapshot covers them: as many as fit into `LOG_KEPT_BEHIND_SNAPSHOT_BYTES`, at
-/// the average size of recent entries. Returns `None` unless that is fewer than the `LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES` that
-/// openraft keeps by itself.
+/// Returns how many entries to keep in the log after a snapshot has covered them. That is as many as fit into
+/// `LOG_KEPT_BEHIND_SNAPSHOT_BYTES`, at the average entry size between `from` and `to`.
+///
+/// Returns `None` if that average is unknown, or if openraft's own purge, which keeps `LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES`,
+/// already removes enough.
 fn kept_entries(from: Applied, to: Applied) -> Option<u64> {
     let kept = LOG_KEPT_BEHIND_SNAPSHOT_BYTES.checked_div(entry_bytes(from, to)?)?;
     (kept < LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES).then_some(kept)

@@ -1,8 +1,8 @@
 //! Tracks how stale this node's applied state may be, for reads that do not ask the leader.
 //!
-//! When a majority of the voters confirms the leader, the leader's log holds every write that any client has seen before that
-//! moment. This node learns of each such confirmation as a log index and a moment. Once it has applied that index, its state has
-//! every write that was acknowledged before that moment. All moments are on this node's own clock.
+//! A confirmation is a moment at which a majority of the voters still follows the leader. At that moment, the leader's log holds
+//! every write that any client has seen. This node learns the time and a log index for each confirmation. Once it has applied
+//! that index, its state has every write that was acknowledged before that time. All times are on this node's own clock.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -28,18 +28,21 @@ use crate::RaftHandle;
 /// A node's view of the vote, its own role, the leader and the members.
 pub type Roles = RaftServerMetrics<TypeConfig>;
 
-/// What this node knows of its leader, and of itself while it leads.
+/// This node's consensus state besides openraft's own: when it last heard a leader, how stale its applied state may be, and the
+/// progress of elections. On a leader, it also tracks contact with the majority and commit notifications.
 #[derive(Debug, Default)]
 pub struct ConsensusState {
-    /// When a majority last followed this node.
+    /// Tracks when a majority of the voters last acknowledged this node as the leader.
     pub quorum: Arc<QuorumClock>,
-    /// Sends the commit notifications that this leader delays in order to merge them with its next entries.
+    /// Tells followers about new commits while this node leads. It delays these notifications, so that they can go out with the
+    /// next entries.
     pub commit_notifier: Arc<CommitNotify>,
     /// Tracks the election or the leadership transfer in which this node currently takes part.
     pub elections: Arc<Elections>,
     /// Whether this node may campaign.
     pub gate: ElectionGate,
-    /// The last entry that this leader has reported as flushed. Its followers may commit up to that entry before the leader does.
+    /// The last entry that this node, as the leader, has told its followers is flushed to its disk. They may commit up to that
+    /// entry before the leader does.
     pub announced: Announced,
     heard: Mutex<Heard>,
     /// Notified at the first message from a new leader, and when Raft's vote, role, leader or members change.
@@ -50,20 +53,24 @@ pub struct ConsensusState {
 struct Heard {
     /// The applied state holds every write that was acknowledged before this moment.
     fresh_at: Option<Instant>,
-    /// The log index and the moment of the oldest confirmation by a majority whose index this node has not applied yet.
+    /// The oldest pending confirmation, as a log index and the time at which a majority confirmed the leader. Once this node has
+    /// applied that index, `fresh_at` advances to that time.
     pending: Option<(u64, Instant)>,
-    /// At this moment a majority still followed the leader.
+    /// The latest known time at which a majority of the voters still followed the leader.
     confirmed_at: Option<Instant>,
     /// When the last message from a leader arrived.
     heard_at: Option<Instant>,
     /// The term and the ID of the newest leader from which a message has arrived.
     leader: Option<(u64, NodeId)>,
     gaps: HeartbeatGaps,
-    /// Each member's progress as the leader last reported it, and the moment from which the ages in that report count.
+    /// The leader's latest report of each member's progress, with its reference time. The report gives times as ages, counted
+    /// back from that reference time.
     members: Option<(Instant, Vec<MemberProgress>)>,
-    /// When a heartbeat last brought the leader's view: its last confirmation by a majority, and the members' progress.
+    /// When this node last received a heartbeat that carried a `LeaderView` (the leader's last confirmation by a majority, and
+    /// the members' progress).
     carried_at: Option<Instant>,
-    /// This leader's last confirmation by a majority and the members' progress, to send with its heartbeats.
+    /// The report that this node attaches to its heartbeats while it leads: when a majority last confirmed it, and each member's
+    /// progress.
     offered: Option<OwnView>,
 }
 
@@ -84,7 +91,8 @@ impl ConsensusState {
         })
     }
 
-    /// Records the arrival of a leader's request. `vote` is this node's current vote.
+    /// Records when a leader's append request arrived, and which leader sent it. `vote` is this node's current vote; a request
+    /// with an older vote is ignored.
     pub fn note(&self, request: &AppendEntriesRequest<TypeConfig>, vote: &Vote) {
         // Ignore the request of a deposed leader, which may not know yet that it is deposed.
         if request.vote < *vote {
@@ -103,8 +111,8 @@ impl ConsensusState {
         }
     }
 
-    /// Records that a majority confirmed the leader at `moment`. A state that is applied up to `index` holds
-    /// every write that was acknowledged before then.
+    /// Records that a majority confirmed the leader at `moment`. Once this node has applied the log up to `index`, its state
+    /// holds every write that was acknowledged before `moment`. `applied_index` is how far it has applied now.
     pub fn confirmed(&self, index: u64, moment: Instant, applied_index: Option<u64>) {
         let mut heard = self.lock();
         heard.settle(applied_index);
@@ -116,9 +124,10 @@ impl ConsensusState {
         }
     }
 
-    /// Stores the leader's view: when a majority last confirmed it, and each member's progress. The view gives times as ages,
-    /// which this node subtracts from `origin`. So `origin` must not be later than the moment at which the leader measured the
-    /// ages, or the applied state would look too fresh.
+    /// Stores a report from the leader: when a majority last confirmed it, and each member's progress.
+    ///
+    /// `view` gives times as ages, which this node subtracts from `origin`. `origin` must not be later than the moment at which
+    /// the leader measured the ages. Otherwise this node's state would look fresher than it is.
     pub fn note_view(&self, origin: Instant, view: LeaderView, applied_index: Option<u64>) {
         if let Some(moment) = origin.checked_sub(view.confirmed_ago) {
             self.confirmed(view.applied_index, moment, applied_index);
@@ -129,7 +138,7 @@ impl ConsensusState {
         }
     }
 
-    /// A member's progress in the leader's newest view, and the age of that view.
+    /// Returns a member's progress according to the leader's latest report, and the age of that report.
     pub fn progress_of(&self, node_id: NodeId) -> Option<(MemberProgress, Duration)> {
         let heard = self.lock();
         let (origin, members) = heard.members.as_ref()?;
@@ -140,20 +149,26 @@ impl ConsensusState {
         self.lock().offered = Some(view);
     }
 
-    /// The leader's view to send with a heartbeat: when a majority last confirmed it, and each member's progress. Its times are
-    /// given as ages at `answered_at`, when the answer to the previous heartbeat on the same stream arrived.
+    /// Returns the report that this leader should attach to `heartbeat`, if any: when a majority last confirmed it, and each
+    /// member's progress.
+    ///
+    /// The report gives times as ages, counted back from `answered_at`. That is when the reply to the previous heartbeat on the
+    /// same stream arrived.
     pub fn view_for(
         &self,
         heartbeat: &AppendEntriesRequest<TypeConfig>,
         answered_at: Instant,
     ) -> Option<LeaderView> {
-        // Heartbeats that confirm reads have no commit index. They are frequent, so they carry no view.
+        // A heartbeat without a commit index only confirms the leadership for a read. Such heartbeats are frequent, so no view
+        // is attached to them.
         heartbeat.leader_commit?;
         Some(self.lock().offered.as_ref().filter(|view| view.vote == heartbeat.vote)?.dated(answered_at))
     }
 
-    /// Stores the leader's view (its last confirmation by a majority, and each member's progress) that has arrived with a
-    /// heartbeat. `vote` is that leader's vote. `previous_at` is when the previous heartbeat on the same stream arrived.
+    /// Stores a `LeaderView` that arrived with a heartbeat, unless its sender is not the newest known leader. The view tells
+    /// when a majority last confirmed the leader, and each member's progress.
+    ///
+    /// `vote` is the sender's vote. `previous_at` is when the previous heartbeat on the same stream arrived.
     pub fn note_carried(
         &self,
         vote: &Vote,
@@ -170,12 +185,14 @@ impl ConsensusState {
         }
     }
 
-    /// Time since a heartbeat brought the leader's report of its last confirmation and the members' progress; absent if none did.
+    /// The time since a heartbeat last carried a `LeaderView` (the leader's last confirmation by a majority, and the members'
+    /// progress), or `None` if no heartbeat has.
     pub fn last_carried(&self) -> Option<Duration> {
         self.lock().carried_at.map(|at| at.elapsed())
     }
 
-    /// Records that a message from the leader of `term` has arrived.
+    /// Records that `leader` has sent a message as the leader of `term`. If it is newer than every leader heard before, this
+    /// wakes the tasks that wait on `roles_changed`.
     pub fn heard_leader(&self, term: u64, leader: NodeId) {
         let sender = Some((term, leader));
         let mut heard = self.lock();
@@ -186,15 +203,17 @@ impl ConsensusState {
         }
     }
 
-    /// The newest leader that has sent this node a message, if its term is later than `term`. Raft's metrics show that leader
-    /// only after Raft has saved the new term, which a hanging disk prevents.
+    /// Returns the newest leader that has sent this node a message, if that leader's term is later than `term`.
+    ///
+    /// Raft's metrics show a new leader only after Raft has saved the new term to disk. This method also works while the disk hangs.
     pub fn leader_after(&self, term: u64) -> Option<NodeId> {
         self.lock().leader.filter(|(heard, _)| *heard > term).map(|(_, leader)| leader)
     }
 
-    /// Waits until `find` finds something in Raft's vote, role, leader or members, and returns it. Unlike a wait on Raft's
-    /// metrics, it wakes only for elections and membership changes, and it does not end when Raft does. `find` must be quick,
-    /// because Raft cannot update its metrics meanwhile.
+    /// Waits until `find` returns `Some` for Raft's current vote, role, leader and members, and returns that value.
+    ///
+    /// Unlike a wait on Raft's metrics, this wakes only for elections and membership changes, and keeps waiting after Raft
+    /// stops. `find` must be quick, because Raft cannot update its metrics while `find` runs.
     pub async fn await_roles<T>(&self, raft: &RaftHandle, find: impl Fn(&Roles) -> Option<T>) -> T {
         let server_metrics = raft.server_metrics();
         loop {
@@ -221,7 +240,8 @@ impl ConsensusState {
         let mut logged = None;
         loop {
             let new_leader = move |roles: &Roles| {
-                // A leader that was restarted still holds its own vote, and does not lead.
+                // After a restart, a former leader's stored vote still names it as the leader, although it does not lead. So
+                // check this node's role too.
                 let leads = |leader: &NodeId| *leader != roles.id || roles.state == ServerState::Leader;
                 let current = (roles.current_leader.filter(leads)?, roles.vote.leader_id().term);
                 (logged != Some(current)).then_some(current)
@@ -251,17 +271,18 @@ impl ConsensusState {
         }
     }
 
-    /// Returns a moment such that the applied state holds every write that was acknowledged before it, or
-    /// `None` if no such moment is known yet.
+    /// Returns the time as of which the applied state is known to be current: the state holds every write that was acknowledged
+    /// before that time. Returns `None` if no such time is known yet.
     pub fn fresh_at(&self, applied_index: Option<u64>) -> Option<Instant> {
         let mut heard = self.lock();
         heard.settle(applied_index);
         heard.fresh_at
     }
 
-    /// How far the applied state lags behind the leader, as a time: from the last moment at which the state was known to be
-    /// current, to the leader's latest confirmation by a majority. It is zero if this node has applied the log index of every
-    /// confirmation that it knows of.
+    /// Returns how far the applied state lags behind the leader, as a duration.
+    ///
+    /// The lag runs from when the state was last known to be current until a majority last confirmed the leader. Each
+    /// confirmation comes with a log index, and the lag is zero if this node has applied all of these indexes.
     pub fn lag(&self, applied_index: Option<u64>) -> Duration {
         let mut heard = self.lock();
         heard.settle(applied_index);
@@ -286,8 +307,8 @@ impl ConsensusState {
         self.lock().heard_at.map(|at| at.elapsed())
     }
 
-    /// The longest recent gap between two messages of a leader, or `None` until messages have been observed
-    /// for `observed_for`.
+    /// Returns the longest recent gap between two consecutive messages from the same leader. Returns `None` until this node has
+    /// watched such messages for at least `observed_for`.
     pub fn longest_gap(&self, observed_for: Duration) -> Option<Duration> {
         let heard = self.lock();
         (heard.gaps.observed() >= observed_for).then(|| heard.gaps.longest())

@@ -1,11 +1,12 @@
-//! Builds a Raft node from its parts, with the settings that keep acknowledged writes.
+//! Configures and starts a Raft node. The openraft settings are chosen so that no acknowledged write is lost.
 //!
 //! # Invariants
-//! - A restarted leader waits like any other voter. With `enable_leader_restore`, it would campaign at once, and skip the pre-vote
-//!   and the guard's check that its data directory was not rolled back.
+//!
+//! - A restarted leader waits like any other voter. With `enable_leader_restore`, it would campaign at once. That would skip
+//!   both the pre-vote and the check that its data directory was not rolled back.
 //! - Pre-vote is on, so that a node which was cut off cannot unseat a leader when it comes back.
-//! - A leader that no majority answers stops its heartbeats (`check_quorum.rs`), so that the nodes which
-//!   still hear it elect another one.
+//! - A leader that gets no answer from a majority stops its heartbeats (`check_quorum.rs`). The nodes that could still hear it
+//!   then elect another leader.
 
 use std::sync::Arc;
 
@@ -27,35 +28,37 @@ use super::timed_log::TimedLog;
 use super::timings::RaftTimings;
 use crate::RaftHandle;
 
-/// Applied entries after which a snapshot is made, by default.
+/// By default, a node takes a snapshot each time it has applied this many log entries.
 pub const SNAPSHOT_EVERY_ENTRIES: u64 = 20_000;
 
-/// Log entries kept although a snapshot covers them. A follower that was briefly away needs no snapshot.
+/// How many log entries are kept even though a snapshot covers them. A follower that was briefly away can then catch up from the
+/// log, without a snapshot.
 pub const LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES: u64 = 5_000;
 
-/// The number of entries that a new learner may lack while openraft considers it caught up.
+/// openraft considers a new learner caught up if it is at most this many entries behind the leader.
 pub const REPLICATION_LAG_MAX_ENTRIES: u64 = 40_000;
 
 /// The most entries in one append request.
 pub const APPEND_BATCH_MAX_ENTRIES: u64 = 1_024;
 
-/// The capacity of openraft's channel of commands to the state machine. Raft would block if the channel were full, so the
-/// capacity is too large to be reached: each command has at least one entry, and leaders and followers stop taking entries much
-/// earlier. Unused capacity takes no memory.
+/// The capacity of openraft's command channel to the state machine.
+///
+/// A full channel would block Raft, so the capacity is set too high to be reached. Each command holds at least one entry, and
+/// leaders and followers stop accepting entries long before this many are unapplied. Unused capacity takes no memory.
 const STATE_MACHINE_COMMANDS_MAX_COUNT: u64 = 4 * UNAPPLIED_MAX_ENTRIES;
 
 /// The default heartbeat interval, for round trips of up to 300 ms.
 pub const HEARTBEAT_LAN_INTERVAL_MS: u64 = 200;
 
-/// The minimum and the maximum of the default election timeout. No voter elects another leader until the maximum has passed since
-/// it last heard this one. With a heartbeat every 200 ms, a leader therefore survives a stall of 600 ms.
+/// The default election timeout, as (minimum, maximum). After hearing from the leader, a voter does not vote for another node
+/// until the maximum has passed. With a heartbeat every 200 ms, a leader therefore survives a stall of 600 ms.
 pub const ELECTION_LAN_TIMEOUT_MS: (u64, u64) = (500, 800);
 
 /// Heartbeat interval for links with longer round trips, or with pauses of seconds.
 pub const HEARTBEAT_WAN_INTERVAL_MS: u64 = 500;
 
-/// The minimum and the maximum of the election timeout over relays and between sites. A connection that moves
-/// to another path is silent for about two seconds, which must not cost a leader its leadership.
+/// The election timeout for links over relays and between sites, as (minimum, maximum). A connection delivers nothing for about
+/// two seconds when it switches to another network path, and the leader must survive that pause.
 pub const ELECTION_WAN_TIMEOUT_MS: (u64, u64) = (2_500, 5_000);
 
 const _: () = assert!(LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES < SNAPSHOT_EVERY_ENTRIES);
@@ -71,17 +74,17 @@ pub struct RaftSettings {
     pub node_id: NodeId,
     /// The heartbeat interval and the election timeouts.
     pub timings: RaftTimings,
-    /// Time for a follower to answer a heartbeat. openraft has one setting for this and for the interval of
-    /// its own heartbeats, so Aspen turns those off and triggers heartbeats itself.
+    /// How long a follower has to answer a heartbeat. openraft uses a single setting as both this timeout and its heartbeat
+    /// interval. So Aspen turns off openraft's periodic heartbeats, and triggers heartbeats itself.
     pub heartbeat_timeout_ms: u64,
-    /// Applied entries after which a snapshot is made.
+    /// A snapshot is taken each time this many log entries have been applied.
     pub snapshot_every_entries: u64,
-    /// Log entries kept although a snapshot covers them.
+    /// How many log entries are kept even though a snapshot covers them.
     pub log_kept_entries: u64,
-    /// Lag within which a new learner counts as caught up.
+    /// A new learner counts as caught up if it is at most this many entries behind the leader.
     pub replication_lag_max_entries: u64,
-    /// Whether the node starts no election until its [`Guard`](crate::guard::Guard), which checks for a rolled-back data
-    /// directory, allows that.
+    /// If true, the node starts with elections disabled. Its [`Guard`](crate::guard::Guard), which checks for a rolled-back data
+    /// directory, decides when to enable them.
     pub is_guarded: bool,
 }
 
@@ -150,8 +153,8 @@ where
     };
     network.observe(&raft);
     tokio::spawn(consensus.clone().follow_roles(&raft));
-    // Wait until Raft's task has run once. Before that, its metrics show an empty log, so a caller would
-    // conclude that this node is new or has nothing to recover.
+    // Wait until Raft's task has run once. Until then, Raft's metrics show an empty log, and a caller would wrongly conclude
+    // that this node is new or has nothing to recover.
     raft.with_raft_state(|_| ()).await?;
     Ok(Started { raft, consensus, read_quorum })
 }

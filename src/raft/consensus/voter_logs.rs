@@ -1,13 +1,16 @@
-//! Lets a new leader learn from the votes that it has received where each voter's log ends.
+//! Uses vote replies to tell a new leader where each voter's log ends, which saves a round trip and a search.
 //!
 //! A leader's first append to a voter is a probe, which assumes that the voter has all of the leader's entries. If the voter
-//! lacks some, openraft expects a conflict reply with a hint about where the voter's log ends. Without the hint, it begins a
-//! binary search. Aspen's reply to an append has no field for that hint, but a reply to a vote request names the voter's last
-//! entry. So this module answers the probe locally with that hint, which also saves a round trip.
+//! lacks some, openraft expects a conflict reply with a hint about where the voter's log ends. Without the hint, openraft begins
+//! a binary search.
+//!
+//! Aspen's append reply has no field for that hint, but its vote reply names the voter's last entry. So if that entry shows that
+//! the probe would fail, this module returns the conflict and the hint locally, without sending the probe.
 //!
 //! # Invariants
-//! - Only conflicts are answered here. The voter itself acknowledges every entry that counts for a commit.
-//! - Only the first append of a leader to a voter is answered, because the voter's log changes after it.
+//!
+//! - This module only ever answers with a conflict. Every acknowledgement that counts towards a commit comes from the voter itself.
+//! - This module answers only a leader's first append to a voter, because the voter's log changes after that.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -16,7 +19,8 @@ use aspen_model::NodeId;
 use aspen_store::types::{LogId, TypeConfig, Vote};
 use openraft::raft::{AppendEntriesRequest, AppendError, ConflictHint, VoteRequest, VoteResponse};
 
-/// For each node that has voted for this one: the vote, and the last entry of the voter's log.
+/// Records where each voter's log ended when it voted for this node. Maps the voter's ID to the granted vote and the voter's
+/// last log ID.
 #[derive(Debug, Default)]
 pub(super) struct VoterLogs(Mutex<BTreeMap<NodeId, (Vote, LogId)>>);
 
@@ -45,7 +49,8 @@ impl VoterLog {
         }
     }
 
-    /// The conflict with which the voter would reject this leader's first append, if its vote showed that its log is too short.
+    /// Predicts whether the voter will reject `request` because its log is too short, judging by its vote reply. If so, returns
+    /// that conflict error. Only this leader's first append to the voter is predicted; later ones return `None`.
     pub(super) fn known_conflict(
         &mut self,
         request: &AppendEntriesRequest<TypeConfig>,

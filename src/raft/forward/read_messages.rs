@@ -1,8 +1,8 @@
-//! The messages with which a lagging member reads through the leader. They are part of the peer protocol, so
-//! they may only grow at their end.
+//! The messages with which a lagging member has the leader run its reads. They are part of the peer protocol, so new variants
+//! and fields may only be added at the end.
 //!
-//! The leader reads the first chunk of a query's result. If more keys remain, it keeps a cursor, from which
-//! the member fetches them in further steps.
+//! The leader replies with the first chunk of a query's result. If more keys remain, the leader keeps a cursor, and the member
+//! fetches the rest from that cursor chunk by chunk.
 
 use aspen_model::request_op::Request as OneOf;
 use aspen_model::response_op::Response;
@@ -14,19 +14,20 @@ use aspen_store::state::AuthCopy;
 use aspen_store::state::query::Query;
 use serde::{Deserialize, Serialize};
 
-/// The most bytes of data in one of these messages. The largest key fits, and a message between nodes may
-/// have 16 MiB.
+/// The most bytes of data in one `LeaderRead` request or reply. It is large enough for the largest key-value pair, and below the
+/// 16 MiB limit on messages between nodes.
 pub const MESSAGE_MAX_BYTES: usize = limits::ENTRY_MAX_BYTES + 2 * 1024 * 1024;
 
 /// A request of a lagging member that reads through the leader.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum LeaderRead {
-    /// Confirm the leadership, and return the leader's current revision. Also return its users and roles if the member's are older.
+    /// Confirm the leadership, and return the leader's current revision. Also return the leader's users and roles if the
+    /// requesting member's copy is older.
     Head {
         /// The revision of the users and roles that the member has.
         auth_revision: u64,
     },
-    /// Like `Head`, and also run the first step of a query.
+    /// Like `Head`, but also start `query` and return the first chunk of its result.
     Begin { auth_revision: u64, query: Box<SentQuery> },
     /// Return the next keys, up to `max_bytes`.
     Next { at: Position, max_bytes: u64 },
@@ -46,11 +47,11 @@ pub enum LeaderReadReply {
     Closed,
 }
 
-/// The revision and the permissions of the state that the leader has read.
+/// The revision at which the leader has read, and the users and roles with which the lagging member checks permissions.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Head {
     pub revision: Revision,
-    /// The leader's users and roles, if the member's are older.
+    /// The leader's users and roles, or `None` if the requesting member's copy is up to date.
     pub auth: Option<AuthCopy>,
 }
 
@@ -77,8 +78,8 @@ pub struct Step {
     pub share: ReplyShare,
 }
 
-/// The ID of a cursor on the leader. It includes the leader's term, so a node never uses an ID twice, even after a restart: it
-/// can then lead only in a new term.
+/// Identifies a cursor that the leader keeps for an unfinished read. `term` makes the ID unique across restarts, because a
+/// restarted node can lead only in a new term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct CursorId {
     pub term: u64,
@@ -127,9 +128,11 @@ impl SentQuery {
         }
     }
 
-    /// Validates the received query, and returns it if a state at the revision `current` can run it.
+    /// Validates a query that a member has sent, and converts it to a `Query`. `current` is this node's revision; a `Deferred`
+    /// query must not name a later one.
     ///
     /// # Errors
+    ///
     /// The reason why the query is invalid.
     pub fn checked(self, current: Revision) -> Result<Query, String> {
         let invalid = |error: KvError| error.to_string();

@@ -21,17 +21,17 @@ use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use super::{Guard, Wire};
 use crate::consensus::observe;
 
-/// The cached result of a successful log comparison: the leader whose log continues this node's, and how many hellos (peer
-/// handshakes) this node had accepted before the comparison. Any further hello invalidates the result.
+/// Caches that a leader's log was found to continue this node's log. Holds that leader's ID, and the number of hellos (peer
+/// handshakes) accepted before the comparison. Any further hello invalidates the entry.
 pub(super) type Compared = (LeaderIdOf<TypeConfig>, u64);
 
-/// Why a message does not reach Raft.
+/// Why the guard blocked an incoming message instead of passing it to Raft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Withheld {
     /// This node is in a `Stage` that allows neither votes nor replication, for example because its data directory was rolled back.
     #[error("the node takes no part in elections and replication, because its state is {}", .0.name())]
     Stage(Stage),
-    /// The node has stopped serving, because a recovery has replaced its cluster.
+    /// This node has stopped serving, because `aspen-node recover` has replaced its cluster with a new one.
     #[error("the node has stopped serving, because `aspen-node recover` replaced its cluster")]
     Replaced,
     /// This node has just started, and another reachable voter has a longer log than the candidate.
@@ -43,10 +43,13 @@ pub enum Withheld {
 }
 
 impl Guard {
-    /// Checks that this node may vote for a candidate. A node may still be asking its peers whether its data directory was
-    /// rolled back, or its cluster was replaced by a recovery. The call then waits until the peers have answered or timed out.
+    /// Checks that this node may vote for a candidate.
+    ///
+    /// This node may still be asking its peers whether its data directory was rolled back, or whether `aspen-node recover` has
+    /// replaced its cluster. In that case, the call first waits until the peers have answered or timed out.
     ///
     /// # Errors
+    ///
     /// The reason why the request must not reach Raft.
     pub async fn may_vote(&self, request: &VoteRequest<TypeConfig>) -> Result<(), Withheld> {
         self.stages
@@ -59,8 +62,8 @@ impl Guard {
         self.lock().supports(&own, request.last_log_id).then_some(()).ok_or(Withheld::LongerLog)
     }
 
-    /// Starts to compare this node's log with that of the candidate for which it has voted. If the candidate wins, its first
-    /// append then need not wait for the comparison.
+    /// Spawns a task that compares this node's log with the log of the candidate that it has voted for. If the candidate wins,
+    /// its first append does not have to wait for that comparison.
     pub fn prepare_for(self: &Arc<Self>, wire: Arc<dyn Wire>, key: PublicKey, vote: Vote) {
         let guard = self.clone();
         tokio::spawn(async move { guard.continues(&*wire, key, &vote).await });
@@ -71,7 +74,8 @@ impl Guard {
     pub fn check_leader(self: &Arc<Self>, wire: Arc<dyn Wire>, key: PublicKey) -> LeaderCheck {
         let committed =
             self.history.committed(observe::with_metrics(&self.parts.raft, |metrics| metrics.last_applied));
-        // Read the vote after the committed entry, so that the vote is at least as new as the leader that committed the entry.
+        // Read the committed entry first and the vote second. The vote is then at least as new as the vote of the leader that
+        // committed the entry.
         let own = DurablePosition { log: committed, ..self.parts.storage.log.reached() };
         LeaderCheck { guard: self.clone(), wire, key, own, passed: None }
     }
@@ -103,9 +107,11 @@ impl Guard {
         })
     }
 
-    /// Checks that this node may follow a leader or accept a leadership transfer. The call waits like [`Self::may_vote`].
+    /// Checks that this node may follow a leader or accept a leadership transfer. Like [`Self::may_vote`], the call first waits
+    /// while this node is still asking its peers whether its data directory was rolled back.
     ///
     /// # Errors
+    ///
     /// The reason why the leader's message must not reach Raft.
     pub async fn takes_part(&self) -> Result<(), Withheld> {
         self.stages.subscribe().wait_for(|(stage, _)| *stage != Stage::Asking).await.ok();
@@ -176,24 +182,28 @@ pub struct LeaderCheck {
     key: PublicKey,
     /// This node's last committed entry and its vote, as they were when the stream began.
     own: DurablePosition,
-    /// The vote of the leader that has passed the check on this stream: its log continues this node's.
+    /// The vote of the leader whose log was already verified on this stream to continue this node's log. Later messages with
+    /// this vote skip the log comparison.
     passed: Option<Vote>,
 }
 
 impl LeaderCheck {
-    /// Checks that a leader's entries or heartbeat continue this node's history, and so may reach Raft.
+    /// Checks that a leader's entries or heartbeat continue this node's history, and so may be passed to Raft.
     ///
     /// # Errors
-    /// Why they are withheld.
+    ///
+    /// The reason why the request must not reach Raft.
     pub async fn append(&mut self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), Withheld> {
         let ids = request.entries.iter().map(|entry| entry.log_id).chain(request.prev_log_id);
         self.check(request.vote, is_contradicted(&self.own, &request.vote, ids)).await
     }
 
-    /// Checks a snapshot, which would replace all that this node holds.
+    /// Checks that a leader's snapshot continues this node's history, and so may be passed to Raft. Installing it would replace
+    /// all of this node's data.
     ///
     /// # Errors
-    /// Why it is withheld.
+    ///
+    /// The reason why the snapshot must not reach Raft.
     pub async fn snapshot(&mut self, vote: Vote, meta: &SnapshotMeta) -> Result<(), Withheld> {
         self.check(vote, is_contradicted(&self.own, &vote, meta.last_log_id.into_iter())).await
     }

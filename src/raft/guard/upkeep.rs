@@ -1,6 +1,8 @@
-//! The guard's periodic work: it reports this node's durable position to the members, stores theirs, and publishes findings.
+//! The guard's periodic tasks. They send this node's durable position (its log position and vote on disk) to the other members,
+//! and store the positions that those members send. They also publish findings about rollbacks in the node's status report.
 //!
 //! # Invariants
+//!
 //! - Each member gets at most one message per `REACHED_TELL_INTERVAL_MS`, and none while nothing changes. Reads and writes never
 //!   wait for these messages.
 //! - The members' positions are written at most once per `REACHED_SAVE_INTERVAL_MS`, and also when a member has restarted.
@@ -20,12 +22,14 @@ use futures::future::{BoxFuture, join_all};
 
 use super::{Guard, Wire};
 
-/// Pause between two reports to a member of how far this node's log is on disk. If the leader is lost, these reports are the
-/// evidence of a rollback. So a rollback that loses less than this much time cannot be proven then.
+/// How often this node reports its on-disk log position to each member.
+///
+/// If the leader is lost, these reports are the evidence that a node's data directory was rolled back. In that case, a rollback
+/// by less than this interval cannot be proven.
 pub const REACHED_TELL_INTERVAL_MS: u64 = 1_000;
 
-/// Pause between two writes of the members' positions to disk. The positions change with every write of a client, and the stored
-/// ones are needed only after a restart.
+/// The interval at which the other members' log positions are saved to disk. It is long because the positions change with every
+/// client write, and the saved copy is needed only after a restart.
 const REACHED_SAVE_INTERVAL_MS: u64 = 60_000;
 
 /// The node's status report, in which the guard publishes its findings about rollbacks.
@@ -33,12 +37,13 @@ pub trait Report: Send + Sync {
     /// Whether this node's settings contain a list of the cluster's members.
     fn has_list(&self) -> bool;
 
-    /// Replaces the guard's findings, and returns those that were not shown before.
+    /// Replaces the guard's findings in the status report with `findings`. Returns the findings that are new.
     fn show(&self, findings: Vec<Finding>) -> Vec<Finding>;
 }
 
 impl Guard {
-    /// Reports and stores log positions, and publishes findings, until it is dropped. `dir` is the data directory, which findings name.
+    /// Runs the guard's periodic tasks until this future is dropped. They send this node's log position to the members, store
+    /// the members' positions, and publish findings to `report`. `dir` is the data directory, used in the text of findings.
     pub fn run<'a>(&'a self, wire: &'a dyn Wire, report: &'a dyn Report, dir: &'a Path) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             futures::join!(self.keep_time(report, dir), self.keep_telling(wire), self.keep_stored(wire));
@@ -82,8 +87,8 @@ impl Guard {
         }
     }
 
-    /// Starts an election at once if this node is the only voter, or has had no leader for the length of a leader's lease. After
-    /// a start, openraft by itself would wait for a whole lease plus an election timeout.
+    /// Starts an election at once if this node has no leader, and either is the only voter or has `waited` for at least a
+    /// leader's lease. After a start, openraft by itself would wait for a whole lease plus an election timeout.
     async fn campaign_if_overdue(&self, waited: Duration) {
         let own = self.own();
         let node_id = own.introduction.node_id;
@@ -96,7 +101,8 @@ impl Guard {
             state.server_state == openraft::ServerState::Follower && !elects_itself
         };
         if is_overdue && !own.has_leader && self.parts.raft.with_raft_state(follows).await.unwrap_or(false) {
-            // A sole voter campaigns without a pre-vote, because openraft would not start one within the previous leader's lease.
+            // A sole voter skips the pre-vote, because openraft would not start a pre-vote until the previous leader's lease has
+            // expired.
             let with_pre_vote = !is_alone;
             // An error is ignored. It means that Raft has stopped, which the Raft actor reports.
             self.parts.raft.trigger().elect(with_pre_vote).await.ok();
