@@ -1,10 +1,11 @@
-//! The actor that owns a Raft node. It manages the node's lifecycle, runs membership changes one at a time, and runs the
+//! The actor that owns a Raft node. It manages the node's lifecycle and runs membership changes one at a time. It also runs the
 //! reconciler, which changes the membership automatically.
 //!
-//! Reads and writes never pass through its mailbox. The actor fails when Raft stops permanently, so that its supervisor ends the
-//! process rather than leaving it running without Raft.
+//! Reads and writes never pass through the actor's mailbox. The actor fails when Raft stops permanently. Its supervisor then
+//! ends the process, rather than leaving it running without Raft.
 //!
 //! # Invariants
+//!
 //! The actor never waits for a membership change. While a change is in progress, the actor can therefore still be stopped, and
 //! can refuse a second change.
 
@@ -25,7 +26,7 @@ use crate::members::reconciler::Reconciler;
 pub enum RaftMessage {
     /// Change the membership.
     Change(Box<Operation>, OperationReply),
-    /// Run the next round of the reconciler.
+    /// Run the next round of the reconciler, which changes the membership automatically.
     Reconcile(Box<Reconciler>),
     /// Raft has stopped permanently, for this reason.
     Failed(String),
@@ -38,7 +39,7 @@ impl ractor::Message for RaftMessage {}
 pub struct RaftActor;
 
 impl RaftActor {
-    /// Submits membership changes to the actor's mailbox.
+    /// Returns an `Operations` handle that submits membership changes to the mailbox of `actor`.
     pub fn operations(actor: ActorRef<RaftMessage>) -> Operations {
         Operations::through(move |operation, reply| {
             let sent = actor.cast(RaftMessage::Change(Box::new(operation), reply));
@@ -50,7 +51,7 @@ impl RaftActor {
     }
 }
 
-/// The Raft node that the actor owns, the sequencer of its membership changes, and its background tasks.
+/// The state of `RaftActor`: its Raft node, its background tasks, and the `Sequencer` that runs membership changes one at a time.
 pub struct RaftActorState {
     raft: RaftHandle,
     sequencer: Sequencer,
@@ -120,8 +121,8 @@ impl Actor for RaftActor {
 }
 
 async fn report_failure(raft: RaftHandle, actor: ActorRef<RaftMessage>) {
-    // Detect the end of Raft by watching its vote, which, unlike the metrics, does not change with each append. The vote's
-    // channel closes when Raft's core task ends, and by then the metrics hold the reason.
+    // Detect that Raft has stopped by waiting for its vote channel to close, which happens when Raft's core task ends. The
+    // metrics then hold the reason. The vote is watched instead of the metrics, because the metrics change with every append.
     let mut alive = raft.watch_vote_progress();
     while alive.changed().await.is_ok() {}
     let reason = match &raft.metrics().borrow_watched().running_state {

@@ -1,8 +1,10 @@
-//! Writes and reads the audit log.
+//! Writes and reads the cluster's replicated audit log.
 //!
-//! An operation is recorded before it begins and again with its outcome, so that it shows even if this node
-//! dies or leaves the cluster meanwhile. An operation is never refused because its record cannot be written:
-//! operators must be able to act on a cluster in trouble. The node's own log has every record.
+//! An operation is recorded twice: before it begins, and again with its outcome. So it appears in the audit log even if this
+//! node dies or leaves the cluster in between.
+//!
+//! An operation is never refused because its record cannot be written: operators must be able to act on a cluster in trouble.
+//! Every record also goes to this node's local log output.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -24,22 +26,23 @@ use crate::{deadline, unreadable};
 /// for its outcome.
 const RECORD_WAIT_MS: u64 = 1_000;
 
-/// How long a background task keeps trying to record an outcome. An election takes less.
+/// How long a background task keeps trying to write an operation's outcome to the audit log. It is long enough to outlast an election.
 const RECORD_TIMEOUT_MS: u64 = 30_000;
 
-/// The most outcomes that background tasks record at a time.
+/// The most audit records that background tasks may be writing at once. A record beyond this limit goes only to this node's
+/// local log output.
 const PENDING_MAX_COUNT: usize = 256;
 
-/// How far the recorded time of a backup may be ahead of the cluster's time. A record that is further ahead is ignored: it comes
-/// from a wrong clock, and would hide that backups have stopped.
+/// A backup's audit record is ignored if its timestamp is more than this far ahead of the cluster's clock. Such a timestamp
+/// comes from a wrong clock, and would make it look as if backups still ran after they have stopped.
 const BACKUP_AHEAD_MAX_MS: u64 = 60 * 60 * 1_000;
 
-/// The action under which `aspen-node recover` records a recovery.
+/// The action name in the audit record that `aspen-node recover` writes.
 const RECOVERY_ACTION: &str = "recover";
 
-/// A user's reads of the catalog (leases, users, roles and clients) are recorded at most once in this interval. A continuous
-/// backup (a backup chain) reads the catalog every few seconds, and the records of those reads would otherwise push all others
-/// out of the audit log.
+/// The audit log records at most one catalog read per user in this interval. The catalog is the leases, users, roles and
+/// clients. A continuous backup (a backup chain) reads it every few seconds, and recording each read would push all other
+/// records out of the audit log.
 const CATALOG_RECORD_INTERVAL_S: u64 = 6 * 60 * 60;
 
 /// The cluster's audit log. Clones share it.
@@ -48,10 +51,11 @@ pub struct AuditLog {
     replica: Arc<Replica>,
     state: Arc<ReplicatedState>,
     pending: Arc<Semaphore>,
-    /// The administrators whose read of the catalog (leases, users, roles and clients) was recorded within
-    /// `CATALOG_RECORD_INTERVAL_S`, each with the time of that record.
+    /// Maps each user to when the user's last catalog read was recorded, to limit such records to one per
+    /// `CATALOG_RECORD_INTERVAL_S`. The catalog is the leases, users, roles and clients.
     catalog_readers: Arc<Mutex<BTreeMap<String, Instant>>>,
-    /// The time of the newest stored backup that the last search of the audit log found, or 0 if it found none.
+    /// Caches the last result of the method `last_backup_ms`: the time of the newest stored backup, or 0 if there was none. It
+    /// is `None` before the first result.
     last_backup_ms: Arc<Mutex<Option<u64>>>,
 }
 
@@ -92,7 +96,7 @@ impl AuditLog {
         result
     }
 
-    /// Records an event that has already happened in the audit log. It does not wait for the record to be committed.
+    /// Writes an audit record for an event that has already happened. Returns without waiting for the record to be committed.
     pub fn note(&self, user: &str, action: &str, detail: &str) {
         let record = self.replica.audit_record(user, action, detail).done();
         log(&record);
@@ -121,9 +125,10 @@ impl AuditLog {
         self.record(record, limits::REQUEST_TIMEOUT_MS).await
     }
 
-    /// The time of the last stored backup according to the audit log, or 0 if there was none since the cluster's last recovery.
-    /// Each call reads only the audit records since the backup that the previous call found. Returns `None` if the state is
-    /// unreadable, or this node still replays its log.
+    /// Returns the time of the last stored backup according to the audit log. Returns 0 if there is none, or none since the last
+    /// `aspen-node recover`. Returns `None` if the state is unreadable, or if this node is still replaying its log.
+    ///
+    /// The result is cached, so that the next call reads only the audit records from that time on.
     pub async fn last_backup_ms(&self) -> Option<u64> {
         if !self.replica.is_recovered() {
             return None;
@@ -132,8 +137,8 @@ impl AuditLog {
         let since_ms = self.known_backup_ms().filter(|known_ms| *known_ms <= until_ms).unwrap_or(0);
         let last = |action, since_ms: u64| self.replica.reader().last_audited_ms(action, since_ms..=until_ms);
         let stored_ms = last(AuditRecord::BACKUP_STORED, since_ms).await.ok()?.unwrap_or(since_ms);
-        // A backup from before a recovery does not count. The recovery keeps the audit log, but that backup is of the old
-        // cluster, which was lost.
+        // Ignore a backup that was taken before the last `aspen-node recover`. A recovery keeps the audit log, but such a backup
+        // belongs to the old, lost cluster.
         let is_of_lost_cluster = stored_ms > 0 && last(RECOVERY_ACTION, stored_ms).await.ok()?.is_some();
         let last_ms = Some(if is_of_lost_cluster { 0 } else { stored_ms });
         *self.last_backup_ms.lock().expect("no holder panics") = last_ms;
@@ -145,9 +150,10 @@ impl AuditLog {
         *self.last_backup_ms.lock().expect("no holder panics")
     }
 
-    /// The newest records in this node's state, the oldest of them first.
+    /// Returns the newest `count` audit records from this node's own state, oldest first.
     ///
     /// # Errors
+    ///
     /// If the disk fails or hangs.
     pub async fn newest(&self, count: usize) -> Result<Vec<AuditRecord>, KvError> {
         let reader = self.replica.reader().clone();

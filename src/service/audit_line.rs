@@ -1,8 +1,9 @@
-//! An audit record as a line of this node's log.
+//! Writes an audit record to this node's local log output.
 
 use aspen_model::AuditRecord;
 
-/// Writes a record to this node's own log. The journal gets the fields `ASPEN_AUDIT_USER` and so on.
+/// Writes an audit record to this node's local log output. In the systemd journal, its parts appear as fields such as
+/// `ASPEN_AUDIT_USER`.
 pub fn log(AuditRecord { user, action, detail, outcome, .. }: &AuditRecord) {
     let outcome = if outcome.is_empty() { "begun" } else { outcome };
     tracing::info!(

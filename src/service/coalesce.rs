@@ -12,19 +12,20 @@ use futures::stream::FuturesUnordered;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-/// How many rounds begin during one round trip under load. On average, a request waits for half of the time
-/// between two rounds.
+/// Under load, about this many rounds (batched calls to the leader) start per round trip time. On average, a request waits half
+/// the time between two rounds.
 const ROUNDS_PER_ROUND_TRIP: u32 = 10;
 
-/// The least time between the starts of overlapping rounds. On a local network a round ends sooner, so rounds
-/// do not overlap and batches stay large.
+/// The minimum time between the starts of two overlapping rounds (batched calls to the leader). On a local network a round takes
+/// less than this, so rounds do not overlap and batches stay large.
 const SPACING_MIN: Duration = Duration::from_millis(2);
 
-/// The longest time between the starts of overlapping rounds. It matters after a slow round, such as one that
-/// waited for an election.
+/// The maximum spacing between the starts of overlapping rounds (batched calls to the leader). The spacing grows with the last
+/// round's duration, so this cap matters after a slow round, such as one that waited for an election.
 const SPACING_MAX: Duration = Duration::from_millis(25);
 
-/// The most rounds in flight. Only rounds that find no leader pile up to this number.
+/// The most rounds (batched calls to the leader) that may be in flight at once. The limit is reached only while there is no
+/// leader to answer them.
 const IN_FLIGHT_MAX_COUNT: usize = 32;
 
 /// A request that waits for the next round, and the channel for its answer.
@@ -92,7 +93,8 @@ fn spacing_after(round_trip: Duration) -> Duration {
     (round_trip / ROUNDS_PER_ROUND_TRIP).clamp(SPACING_MIN, SPACING_MAX)
 }
 
-/// Runs one round, passes its answers on, and returns the time that it took.
+/// Awaits `round`, the call for one batch of requests, and sends each waiter its answer or the call's error. Returns how long
+/// the call took.
 async fn answer<A>(
     round: impl Future<Output = Result<Vec<A>, KvError>>,
     senders: Vec<oneshot::Sender<Result<A, KvError>>>,

@@ -1,8 +1,9 @@
-//! Works out from the members' reports which failures the cluster survives, and what the operator should change.
+//! Diagnoses the cluster from the members' reports: which failures it would survive, and what the operator should change.
 //!
-//! `aspen doctor`, the web console and a gauge in the metrics all show the result of [`diagnose`], which needs no leader and
-//! calls no node. The submodule `topology` computes whether a quorum is left after a member or a relay fails. The submodule
-//! `findings` lists the problems, including those that the members and the leader's reconciler report.
+//! `aspen doctor`, the web console and a metrics gauge all show the result of [`diagnose`], which needs no leader and calls no
+//! node. The submodule `topology` computes whether a quorum is left after a member or a relay fails. The submodule `findings`
+//! lists the problems. These include problems reported by the members, and by the leader's reconciler, which changes the
+//! membership automatically.
 
 mod advice;
 mod declarations;
@@ -18,8 +19,8 @@ use aspen_raft::clock_offset::ClockOffset;
 
 use self::topology::{Node, Outage, Topology};
 
-/// Diagnoses the cluster as node `own` sees it. A member without an answer in `answers` counts as down, unless it is known to
-/// follow the leader, and only lacks a connection to `own`.
+/// Diagnoses the cluster from the viewpoint of node `own`. A member with no report in `answers` counts as down. The exception is
+/// a member that is known to follow the leader and merely has no connection to `own`.
 pub fn diagnose(
     own: NodeId,
     members: &[Member],
@@ -69,7 +70,8 @@ pub fn diagnose(
     }
 }
 
-/// Builds a member's report from its status. Fields that the status lacks stay empty.
+/// Converts a member's `ClusterStatus` to a `NodeReport`. `version` is set to this build's version, and the other fields that
+/// the status lacks are left empty or zero.
 pub fn report_of(status: ClusterStatus) -> NodeReport {
     NodeReport {
         version: env!("CARGO_PKG_VERSION").to_owned(),

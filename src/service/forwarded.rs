@@ -39,10 +39,11 @@ pub struct ForwardedRequests {
 }
 
 impl ForwardedRequests {
-    /// Asks the leader, which may be this node, to decide on a machine's application for a node ID.
+    /// Forwards a machine's request for a node ID to the leader, which may be this node, and returns the leader's decision.
     ///
     /// # Errors
-    /// An error if no leader answers, or [`ClusterError::JoinRefused`] if the secret that the machine presents as its own is used up.
+    ///
+    /// An error if no leader answers. [`ClusterError::JoinRefused`] if the machine presents a secret that is already used up.
     pub fn apply(&self, call: ApplyCall) -> BoxFuture<'_, Result<Decision, ClusterError>> {
         Box::pin(async move {
             let request = ForwardRequest::Apply(Box::new(call));
@@ -71,8 +72,11 @@ impl ForwardedRequests {
         Box::pin(self.offload.run(async move { Self::check_request(&state, &proposal, until).await })).await?
     }
 
-    /// Validates a write that was encoded by another member, whose build may differ. A log entry that cannot be applied would
-    /// stop every member, and would do so again after each restart. Returns the write's deadline, and whether it has a nonce.
+    /// Validates a write that another member has encoded, possibly with a different build. Returns the write's deadline, and
+    /// whether the write has a nonce.
+    ///
+    /// Without this check, the log could get an entry that cannot be applied. That entry would stop every member, and stop them
+    /// again after each restart.
     async fn check_request(
         state: &ReplicatedState,
         proposal: &Proposal,
@@ -107,7 +111,8 @@ impl ForwardHandler for ForwardedRequests {
     async fn handle(&self, request: ForwardRequest) -> Result<ForwardReply, ClusterError> {
         let route = self.replica.route();
         let request = match request {
-            // Only a new read needs the leader. The cursor of a read in progress is still served after the leadership has moved.
+            // Only starting a read requires this node to lead. Requests on the cursor of a read in progress are served even
+            // after the leadership has moved.
             ForwardRequest::Read(read)
                 if route == Route::Local
                     || !matches!(read, LeaderRead::Head { .. } | LeaderRead::Begin { .. }) =>
@@ -148,8 +153,8 @@ impl ForwardHandler for ForwardedRequests {
                 let mut is_distant = false;
                 if let ForwardRequest::Propose(proposal) = &request {
                     (until, is_distant) = self.check_proposal(proposal, until).await?;
-                    // The follower delays its client's reply until it has applied the write, for up to `OWN_APPLY_TIMEOUT_MS`. So
-                    // it should learn of the commit promptly.
+                    // Send the next commit notification promptly. The forwarding follower does not reply to its client until it
+                    // has applied the write, or `OWN_APPLY_TIMEOUT_MS` has passed.
                     self.replica.consensus.commit_notifier.expect_reader();
                 }
                 let _announcing = is_distant.then(|| distant_writes.announce());
@@ -191,7 +196,8 @@ impl ForwardHandler for ForwardedRequests {
     async fn join(&self, call: JoinCall) -> Result<NodeId, ClusterError> {
         // The request is safe to send again, because joining again with the same ticket changes nothing.
         let repeatable = true;
-        // Assigning an ID takes one write, but adding a member also waits for it to catch up.
+        // Without `call.info`, the leader only assigns an ID, which takes one write. With it, the leader adds the member and
+        // waits for it to catch up, which needs the longer timeout.
         let bound_ms = match call.info {
             None => limits::REQUEST_TIMEOUT_MS,
             Some(_) => limits::MEMBERSHIP_TIMEOUT_MS,

@@ -34,7 +34,8 @@ use crate::replica::Replica;
 use crate::routing::replicated_state::ReplicatedState;
 use crate::{deadline, deadline_of, left, millis};
 
-/// Replies up to this length reserve no memory, because an HTTP/2 stream takes about as much memory by itself.
+/// A reply up to this size needs no reservation from the reply memory pool, because its HTTP/2 stream alone takes about as much
+/// memory.
 const UNCOUNTED_MAX_BYTES: usize = 4 * 1024;
 
 /// After a restart, a stale read waits at most this long for the leader's commit index. The wait is short, because liveness
@@ -101,7 +102,7 @@ impl KvService {
         self.replica.limits
     }
 
-    /// This node's memory for operations and replies.
+    /// Returns the memory pools from which requests reserve memory for their transaction operations and their replies.
     pub fn reply_memory(&self) -> &Arc<ReplyMemory> {
         &self.replies
     }
@@ -121,12 +122,15 @@ impl KvService {
         }
     }
 
-    /// Runs a put, a delete or a transaction as etcd does. A transaction that only reads does not enter the log.
+    /// Runs a put, a delete or a transaction with etcd's semantics. A read-only transaction without a session is answered
+    /// without a Raft log entry.
     ///
     /// # Errors
+    ///
     /// Those of [`KeyValueStore::write`].
     ///
     /// # Panics
+    ///
     /// If the request is of another kind.
     pub async fn change_keys(&self, mut request: Request) -> Result<Answer, KvError> {
         self.check(&request)?;
@@ -171,8 +175,8 @@ impl KvService {
         Ok(Answer { revision, effect, ..answer.await.map_err(|error| effect.blame(error))? })
     }
 
-    /// Makes an error more helpful if the request has exceeded a limit of cluster version 1. The new error says that the request
-    /// needs cluster version 2.
+    /// If `error` comes from a limit that applies only under cluster version 1, replaces it with an error saying that the
+    /// request needs cluster version 2. Other errors are returned unchanged.
     fn blame_version(&self, error: KvError, request: &Request) -> KvError {
         let is_of_limit = matches!(
             error,
@@ -231,9 +235,9 @@ impl KvService {
         if is_serializable {
             self.ensure_readable()?;
             self.ensure_caught_up_since_start().await?;
-            // This node may have returned a revision to a client that it has not applied itself yet. The read then waits for
-            // that revision or asks the leader, so that the client never sees revisions go back. A node that is cut off from the
-            // leader serves its older state anyway.
+            // This node may already have returned a revision to a client without having applied it. If so, wait until that
+            // revision is applied or the leader answers the read, so that the client never sees revisions go backwards. A node
+            // that is cut off from the leader serves its older state anyway.
             let Some(shown) = self.state.lag.returned_but_unapplied() else { return Ok(None) };
             return Box::pin(async {
                 let here = tokio::time::timeout(left(until), self.state.lag.applied_or_cut_off(shown));
@@ -254,7 +258,8 @@ impl KvService {
         self.leader_reads.keep_asking(until, || self.ask_leader(query, until)).await
     }
 
-    /// Asks the leader to begin a query, and to return its first keys. Returns `None` if no usable answer arrives.
+    /// Asks the leader to run `query`, and returns an answer that holds the first chunk of keys. Returns `None` if no usable
+    /// answer arrives.
     async fn ask_leader(&self, query: &Query, until: Instant) -> Option<LeaderResult<Answer>> {
         // Hold this permit until memory is reserved for the leader's response. That limits how many responses are in memory
         // without a reservation.
@@ -281,9 +286,9 @@ impl KvService {
         if !self.replica.is_recovered() {
             return Err(self.replica.with_own_cause(status::not_recovered(&self.replica)));
         }
-        // A node that has applied nothing may answer only in a new cluster. A later membership shows that the cluster has a
-        // history, even if the state is empty: Raft adopts the membership of a snapshot before the state has installed that
-        // snapshot.
+        // A node that has applied nothing may answer only if the cluster is new. A membership with a log index above 0 shows
+        // that the cluster is not new. The state can still be empty then, because Raft adopts a snapshot's membership before the
+        // snapshot is installed.
         let has_history = |metrics: &observe::Metrics| {
             metrics.membership_config.log_id().as_ref().is_some_and(|log_id| log_id.index() > 0)
                 // Indexes 0 and 1 hold no keys: they are a new cluster's membership and its first leader's empty entry.
@@ -297,7 +302,8 @@ impl KvService {
         Ok(())
     }
 
-    /// Refuses a stale read if the state may still be older than a revision that this node returned before its restart.
+    /// Keeps stale reads from going backwards after a restart, when the state may be older than a revision that this node
+    /// returned earlier. Waits up to `RESTART_LEADER_WAIT_MS` for the state to catch up, and otherwise refuses the read.
     async fn ensure_caught_up_since_start(&self) -> Result<(), KvError> {
         if self.state.lag.has_caught_up_since_start() {
             return Ok(());
@@ -365,8 +371,8 @@ impl KeyValueStore for KvService {
         if let Some(txn) = as_read(&mut request) {
             let answer = Box::pin(self.read_txn(txn.clone())).await?;
             match Box::pin(answer.into_whole()).await {
-                // A range is too large for the reply. Fall through and run the transaction through the log, which truncates such
-                // ranges instead of failing.
+                // A range is too large for the reply. Fall through and run the transaction as a write through the Raft log. That
+                // path truncates such ranges instead of failing.
                 Err(KvError::RangeTooLarge { .. }) if request.cuts_ranges => {}
                 whole => return whole.map(reply_of_txn),
             }
@@ -390,8 +396,8 @@ impl KeyValueStore for KvService {
                 let views = &self.state.router.views;
                 views.note_stale_read();
                 views.note_own_confirmation().await;
-                // Take the state's freshness before running the query. Entries that are applied in between can only make the
-                // answer fresher than reported.
+                // Read `fresh_at`, the time as of which the state is current, before running the query. Entries that are applied
+                // in between can only make the answer fresher than reported.
                 (Some(views.fresh_at()), self.answer(query, until).await?)
             }
             None => (None, self.answer(query, until).await?),

@@ -1,5 +1,5 @@
-//! What only a leader does. It appends to the log, and confirms with a majority that it leads. On top of that, the
-//! submodules expire leases, change the membership and transfer leadership.
+//! The work that only the leader does: it appends writes to the log, and confirms its leadership with a majority. The submodules
+//! build on that to expire leases, change the membership and transfer leadership.
 
 mod disk_admission;
 mod grants;
@@ -84,8 +84,8 @@ impl Leader {
         }
     }
 
-    /// Like [`Self::propose`], for a write with a long timeout. After the usual request timeout, it gives up
-    /// if the quorum is lost.
+    /// Like [`Self::propose`], for a write that is allowed to run longer than the usual request timeout. Once that usual timeout
+    /// has passed, this gives up if the leader has lost its quorum.
     pub(super) async fn propose_long(&self, proposal: Proposal) -> Attempt<(u64, Reply)> {
         let quorum_lost = async {
             let usual = tokio::time::sleep(Duration::from_millis(limits::REQUEST_TIMEOUT_MS));
@@ -98,8 +98,8 @@ impl Leader {
         }
     }
 
-    /// Proposes a write, and stamps it with the current time. The stamp is left out if an entry with a time in the current
-    /// second has already been applied.
+    /// Stamps a proposal with the current time, proposes it, and returns Raft's answer. The stamp is left out if an entry
+    /// stamped with the current second has already been applied.
     async fn write_with_time(
         &self,
         mut proposal: Proposal,
@@ -117,11 +117,12 @@ impl Leader {
     }
 
     /// Confirms with a majority that this node leads, and returns the log index that a read must wait for. `asker` is the
-    /// node that forwarded the read, with its vote.
+    /// follower that forwarded the read, with its vote. If that vote is for this leader, the follower counts towards the
+    /// majority.
     pub(super) async fn read_index_here(&self, asker: Option<(NodeId, Vote)>) -> Attempt<u64> {
         let (Replica { raft, timings, .. }, read_quorum) = (&*self.replica, &self.read_quorum);
-        // openraft only checks that this node leads, and that a majority has answered within the leader's lease. Afterwards,
-        // `read_quorum` asks the voters to confirm the leadership for this read.
+        // This call to openraft only checks that this node leads, and that a majority has answered within the leader's lease.
+        // The voters confirm the leadership for this particular read further down, through `read_quorum`.
         let within_lease = LinearizerOption::new(None, false);
         let read_log_id = match raft.get_read_linearizer(within_lease).await {
             Ok(linearizer) => linearizer.read_log_id(),
@@ -134,8 +135,8 @@ impl Leader {
         let announced = announced.filter(|_| {
             !aspen_store::testing::planted::has(aspen_store::testing::planted::Bug::ReadIndexTooLow)
         });
-        // A follower may commit the entries that this leader has announced as flushed, and acknowledge them before the leader
-        // knows that they are committed. So the read waits for those entries too.
+        // The read must also wait for the entries that this leader has announced as flushed. A follower may commit those entries
+        // and reply to its clients before the leader knows that they are committed.
         let read_index = read_log_id.index().max(announced.unwrap_or(0));
         let vote = Vote::new_committed(leader.term, leader.node_id);
         let follows = asker.filter(|(_, vote)| *vote.leader_id() == leader).map(|(asker, _)| asker);
@@ -150,8 +151,8 @@ impl Leader {
         }
     }
 
-    /// Returns once this node has been without a quorum for twice `quorum_lost_after_ms`. It takes `observe::route` the first
-    /// half of that time to notice the loss. The second half gives the majority time to come back.
+    /// Waits until this node has had no quorum for twice `quorum_lost_after_ms`. `observe::route` takes one such period to
+    /// notice the loss. This function then waits for a second one, to give the majority time to come back.
     pub(super) async fn quorum_lost(&self) {
         let patience = Duration::from_millis(self.replica.timings.quorum_lost_after_ms());
         let mut since = None;

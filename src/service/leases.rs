@@ -1,4 +1,4 @@
-//! Leases as clients see them at any member: renewals, the time that is left, and the attached keys.
+//! Serves clients' lease calls on any member: renewing a lease, and querying its remaining time and its attached keys.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -17,18 +17,19 @@ use crate::routing::replicated_state::ReplicatedState;
 use crate::routing::router::Router;
 use crate::{deadline, kv_error, left, millis, unreadable};
 
-/// How long a revocation waits for the leader to delete the lease's remaining keys. Each log entry deletes about a million.
+/// How long a request to revoke a lease waits for the leader to delete the lease's remaining keys. That can take several log
+/// entries, each of which deletes about a million keys.
 const REVOCATION_TIMEOUT_MS: u64 = 4 * limits::LARGE_DELETE_TIMEOUT_MS;
 
-/// The least memory that is assumed for each key when a lease's keys are written as JSON. Even a short key takes this much,
-/// because each key becomes a separate JSON value.
+/// The minimum memory per key that is assumed when estimating the cost of returning a lease's keys as JSON. Even a short key
+/// takes this much, because each key becomes a separate JSON value.
 const JSON_KEY_MIN_BYTES: usize = 32;
 
 /// The details of a lease that a client receives.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseView {
     pub time: LeaseTime,
-    /// The keys that are attached to it, if they were asked for. [`keys_in`] reads them.
+    /// The keys attached to the lease, in encoded form; [`keys_in`] decodes them. Empty unless the client asked for the keys.
     pub encoded_keys: Vec<u8>,
     /// The memory reservation for `encoded_keys`.
     pub share: ReplyShare,
@@ -57,9 +58,10 @@ async fn renew(router: Arc<Router>, ids: Vec<i64>) -> Result<Vec<u64>, KvError> 
     }
 }
 
-/// Asks the leader how long each lease has gone without a renewal, whenever this node has loaded the leases from its disk or
-/// from a snapshot. Loading restarts their timers, so members that restart in turn would otherwise keep an abandoned lease
-/// alive. Runs until the router is dropped.
+/// Corrects this node's lease timers after it has loaded the leases from disk or from a snapshot, by asking the leader how long
+/// each lease has gone without a renewal. Runs until the router is dropped.
+///
+/// Loading restarts the timers. Without this correction, members that restart one after another would keep an abandoned lease alive.
 pub(super) async fn learn_idle_times(router: Weak<Router>) {
     while let Some(router) = router.upgrade() {
         let replica = &router.replica;
@@ -163,10 +165,12 @@ impl Leases {
     }
 
     /// Waits until the leader has deleted the remaining keys of a lease whose revocation began at `revoked_at`. Returns a
-    /// revision at which all those keys are gone. The caller must use this wait instead of revoking the lease again, because a
-    /// second revocation could end a new lease with the same ID.
+    /// revision at which all those keys are gone.
+    ///
+    /// Call this instead of revoking the lease again, because a second revocation could end a new lease with the same ID.
     ///
     /// # Errors
+    ///
     /// [`KvError::OutcomeUnknown`], if this node has not applied the end of the lease in time.
     pub async fn await_end(&self, id: i64, revoked_at: Revision) -> Result<Revision, KvError> {
         let Replica { reader, timings, .. } = &*self.replica;
@@ -174,8 +178,8 @@ impl Leases {
             while reader.revision() < revoked_at || reader.leases().is_ending(id) {
                 tokio::time::sleep(Duration::from_millis(timings.heartbeat_interval_ms)).await;
             }
-            // The lease's timer disappears a moment before readers can see that its keys are deleted. So catch up once more,
-            // until the deletion is visible.
+            // The loop above ends when the lease's timer disappears, which is a moment before readers can see the deletion of
+            // its keys. So catch up with the leader once more, to make the deletion visible.
             self.state.catch_up().await
         };
         match tokio::time::timeout(Duration::from_millis(REVOCATION_TIMEOUT_MS), ended).await {

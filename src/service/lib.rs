@@ -1,14 +1,15 @@
 //! The services that a member provides on top of Raft. [`Services::start`] builds them in order, each from the lower-level ones.
 //!
-//! Every member takes every request. A request that needs the leader is forwarded to it, and sent again while that is certain to
-//! be harmless. The services must never send a write twice that could take effect twice, and never answer a linearizable read
-//! from a state that may lack committed writes.
+//! Any member accepts any request. If a request needs the leader, the member forwards it, and retries only when a retry is
+//! certain to be harmless. The services must never resend a write if it could then take effect twice. They must never answer a
+//! linearizable read from a state that may lack committed writes.
 //!
 //! # Invariants
+//!
 //! - A request ends within [`limits::REQUEST_TIMEOUT_MS`], a membership change within [`limits::MEMBERSHIP_TIMEOUT_MS`], and a
-//!   write that may delete many keys within [`limits::LARGE_DELETE_TIMEOUT_MS`]. A wait for memory, and the steps of a long
-//!   reply, have their own limits.
-//! - A write without a session, by which a retry would be recognized, is delivered at most once.
+//!   write that may delete many keys within [`limits::LARGE_DELETE_TIMEOUT_MS`]. Waiting for memory and sending each chunk of a
+//!   long reply have their own timeouts.
+//! - A write without a session is delivered at most once, because only a session lets the cluster recognize a retry.
 //! - A forwarded request is never forwarded again.
 
 #[cfg(not(madsim))]
@@ -114,13 +115,13 @@ pub struct Services {
     pub lease_keeper: Arc<LeaseKeeper>,
     /// Changes members and join tickets while this node leads.
     pub reconfiguration: Arc<Reconfiguration>,
-    /// Runs requests, and makes reads linearizable.
+    /// Runs requests through the Raft log, and waits for this node's state to catch up so that reads are linearizable.
     pub state: Arc<ReplicatedState>,
     /// Sends reads to the leader while this member's own state lags.
     pub leader_reads: Arc<LeaderReads>,
     /// Serves clients' reads and writes of keys, and backups.
     pub kv: Arc<KvService>,
-    /// Past changes and their times, for clients.
+    /// Serves clients' queries about past changes of keys, and the times of those changes.
     pub past: read::history::RevisionHistory,
     /// Serves clients' renewals and queries of leases.
     pub leases: Arc<Leases>,
@@ -207,8 +208,8 @@ impl Services {
             state: state.clone(),
             audit: audit.clone(),
             offload: Default::default(),
-            // A member's memory for request bodies has one half for small bodies and one for large ones. The requests in flight
-            // from one stream of another member may take half of such a share.
+            // `input_bytes`, the memory for request bodies, is split evenly between small and large bodies. The requests in
+            // flight on one stream from another member may use half of one such share, which is a quarter of the total.
             in_flight_max_bytes: memory.input_bytes / 4,
             reads,
         };

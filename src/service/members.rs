@@ -57,8 +57,8 @@ impl RaftCluster {
         Self { replica: state.replica.clone(), state, metadata, own, founding: None }
     }
 
-    /// Configures the controller for a node that bootstraps together with others, or joins a cluster. Such a node refuses
-    /// `init`, and its status shows the message in `progress`.
+    /// Configures the controller for a node that bootstraps together with others, or joins an existing cluster. Such a node
+    /// refuses `init`. Its status shows the message held by `progress`, which says what the node is waiting for.
     #[must_use]
     pub fn with_bootstrap_status(self, progress: BootstrapStatus) -> Self {
         Self { founding: Some(progress), ..self }
@@ -128,7 +128,7 @@ impl RaftCluster {
                 tracing::warn!("the cluster is initialized, but does not serve requests yet: {error}");
                 return Ok(self.status());
             }
-            // Record the first member's data directory before any other voter joins.
+            // Record the ID of this first member's data directory in the replicated state, before any other voter joins.
             let admissions = &self.state.router.reconfiguration.admissions;
             admissions.note_members().await;
             version::raise(admissions).await;
@@ -136,8 +136,8 @@ impl RaftCluster {
         })
     }
 
-    /// Checks that the stored cluster ID did not come from another member, because a bootstrap would then create a second
-    /// cluster with that ID. The ID is safe to use if this node knows no peers: it is then left over from this node's own
+    /// Refuses a bootstrap if the stored cluster ID may have come from another member, because that would create a second
+    /// cluster with the same ID. If this node knows no peers, the ID is safe to use: it is left over from this node's own
     /// interrupted bootstrap.
     fn ensure_cluster_id_is_unshared(&self, cluster_id: ClusterId) -> Result<(), ClusterError> {
         let replica = &self.replica;
@@ -170,8 +170,9 @@ impl RaftCluster {
         let raft = &self.replica.raft;
         let known = || observe::with_metrics(raft, membership::current);
         if self.replica.is_removed() && !self.replica.is_replaced() {
-            // If the change removes this node, the reply may never arrive, because the leader disconnects a removed node at
-            // once. This node then cannot know whether the other parts of the change were made.
+            // This node has been removed. The reply to the change may never arrive, because the leader disconnects a removed
+            // node at once. So report success only if this node's removal was the whole change: it cannot know whether any other
+            // part was made.
             let own = BTreeSet::from([self.replica.node_id()]);
             let is_all = change.voters.is_none() && change.remove == own;
             return is_all.then(|| known().without(&own));
@@ -253,7 +254,8 @@ impl ClusterController for RaftCluster {
             MembershipChange { promote, remove: BTreeSet::from([old]), ..MembershipChange::default() };
         let changed = self.change_membership(change.clone()).await;
         if let Err(ClusterError::ChangeInProgress | ClusterError::UnknownNode { .. }) = changed {
-            // The leader's reconciler may have begun or completed the replacement already.
+            // These errors may mean that the leader has already begun or completed the replacement automatically. So wait for
+            // the old member to be removed, and check the result.
             let bound = Duration::from_millis(limits::REQUEST_TIMEOUT_MS);
             let is_gone = |metrics: &Metrics| metrics.membership_config.get_node(&old).is_none();
             self.replica.raft.wait(Some(bound)).metrics(is_gone, "the old member is removed").await.ok();

@@ -34,8 +34,10 @@ impl Default for Offload {
 }
 
 impl Offload {
-    /// Polls `future` on blocking threads. If `future` panics, the panic reaches the caller. If the caller gives up, `future` is
-    /// dropped. The returned future is boxed, so that it does not enlarge the futures of requests that offload nothing.
+    /// Polls `future` on blocking threads. A panic in `future` reaches the caller. Dropping the returned future drops `future` too.
+    ///
+    /// The returned future is boxed. Otherwise it would enlarge the caller's own future, even for requests that never call this
+    /// method.
     ///
     /// # Errors
     /// [`KvError::Stopping`] if the runtime is shutting down.

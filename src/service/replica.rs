@@ -1,4 +1,4 @@
-//! This member's Raft node, state and disk, and what it knows without asking another member.
+//! The `Replica`: this member's Raft node, state and disk. Its methods use only local knowledge, and ask no other member.
 
 pub mod chain_progress;
 pub mod declarations;
@@ -34,11 +34,11 @@ use self::own_findings::OwnFindings;
 use self::reports::Reports;
 use crate::{deadline, millis, stopping, unreadable};
 
-/// How long a follower waits to read its current vote from Raft. It sends the vote along with a request to the leader, to count
-/// towards confirming that leader. After this time it sends the request without the vote.
+/// How long a follower waits to read its current vote from Raft. The follower attaches that vote to requests to the leader,
+/// which counts it towards the majority that confirms its leadership. After this timeout the request is sent without the vote.
 const OWN_VOTE_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// The name under which this node files its findings about rolled-back disks and diverged logs.
+/// The key in `OwnFindings` under which this node stores the problems that it detects with rolled-back disks and diverged logs.
 pub(crate) const HISTORY_FINDINGS: &str = "history";
 
 /// The local member. Every service is built on it.
@@ -54,22 +54,23 @@ pub struct Replica {
     /// What other members have reported about their disks while this node led.
     pub(super) disk_reports: DiskReports,
     pub(super) started_at: std::time::Instant,
-    /// Set once the state includes all that was applied before the last stop.
+    /// Set once the state has caught up after startup, so that it includes every entry that this node had applied before it stopped.
     pub(super) recovered: AtomicBool,
-    /// Set while the other members reject this node.
+    /// Set while this node counts as removed, because other members reject it or it has recorded its removal on disk.
     pub(super) removed: AtomicBool,
     /// Set once a leader has answered that this node's ID was removed.
     pub(super) is_told_removed: AtomicBool,
-    /// Set while this node knows that a recovery has created a new cluster in place of this node's cluster. The finding
-    /// [`CLUSTER_REPLACED`] reports that.
+    /// Set while this node knows that `aspen-node recover` has replaced its cluster with a new one. Operators see this as the
+    /// finding [`CLUSTER_REPLACED`].
     pub(super) replaced: AtomicBool,
-    /// For each member: how often it has started according to the replicated state, and when this node first saw that count.
+    /// Each member's start count from the replicated state, and when this node first saw that count. `observe_starts` uses it to
+    /// detect restarts.
     pub(super) starts: Mutex<BTreeMap<NodeId, (u64, tokio::time::Instant)>>,
     /// How far this machine has got in joining its cluster.
     pub(super) entry: Mutex<aspen_membership::entry::State>,
     /// The settings that this node reports to the other members, such as its name and its list of members.
     pub declarations: Declarations,
-    /// What the members have reported.
+    /// The latest status report of each member.
     pub reports: Reports,
     /// The problems that only this node can see.
     pub findings: OwnFindings,
@@ -88,8 +89,8 @@ impl aspen_raft::guard::Report for Replica {
 }
 
 impl Replica {
-    /// Waits until the state includes all that was applied before the last stop, however long that
-    /// takes; local reads are refused until then.
+    /// Waits, without a timeout, until the state includes every entry that this node had applied before it last stopped. It then
+    /// marks the node as recovered. Local reads are refused until then.
     pub fn recover(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let raft = &self.raft;
@@ -97,8 +98,8 @@ impl Replica {
             let wait = raft.wait(None);
             let caught_up = wait.metrics(
                 |metrics| {
-                    // The log may get shorter, because entries that the leader lacks are truncated. So wait only for the part of
-                    // the log at startup that still exists.
+                    // Wait for the last entry that was in the log at startup, or for the log's current end if that is earlier.
+                    // The log can get shorter, because entries that the leader lacks are truncated.
                     let target = last_at_start.min(metrics.last_log_index);
                     metrics.cluster_committed.as_ref().map(|log_id| log_id.index()) >= target
                         && metrics.last_applied.as_ref().map(|log_id| log_id.index()) >= target
@@ -122,8 +123,8 @@ impl Replica {
             return Route::NoLeader("this node takes no part in its cluster".to_owned());
         }
         observe::with_metrics(&self.raft, |metrics| {
-            // Prefer a leader that was heard in a later term over Raft's metrics. If this node was deposed while its disk hangs,
-            // Raft cannot store the new term, and still shows this node as the leader.
+            // If this node has heard a leader of a later term than Raft's metrics show, route to that leader. The metrics can be
+            // outdated: while the disk hangs, Raft cannot store the new term, and still shows a deposed node as the leader.
             match self.consensus.leader_after(metrics.current_term) {
                 Some(leader) if leader != metrics.id => Route::Remote(leader),
                 _ => observe::route(metrics, &self.timings),
@@ -141,8 +142,8 @@ impl Replica {
         &self.disk
     }
 
-    /// How far this node's state lags: the time from when it was last known to be current to when a majority last confirmed the
-    /// leader.
+    /// How far this node's state lags behind the leader. This is the time between two moments: when the state was last known to
+    /// be current, and when a majority last confirmed the leader.
     pub fn lag(&self) -> std::time::Duration {
         self.consensus.lag(self.reader.applied_index())
     }
@@ -156,7 +157,7 @@ impl Replica {
         self.member_and_term().1
     }
 
-    /// Whether this node leads, and has not gone longer than `quorum_lost_after_ms` without an answer from a majority.
+    /// Whether this node leads, and a majority has answered it within the last `quorum_lost_after_ms`.
     pub fn is_leader(&self) -> bool {
         self.route() == Route::Local
     }
@@ -179,7 +180,7 @@ impl Replica {
         if self.is_leader() {
             let confirmed_at =
                 observe::with_metrics(&self.raft, |metrics| self.consensus.quorum.confirmed_at(metrics));
-            // A majority has answered in the second half of the request.
+            // Assume a quorum if a majority has answered within the last half of the request timeout.
             return confirmed_at.is_some_and(|at| millis(at.elapsed()) < limits::REQUEST_TIMEOUT_MS / 2);
         }
         // A leader without a majority may still send heartbeats, so recent heartbeats alone do not prove a quorum.
@@ -198,16 +199,16 @@ impl Replica {
         }
     }
 
-    /// Returns this node's ID and current vote, if it is a follower. They are sent along with requests to the leader, which then
-    /// counts this node towards the majority that confirms its leadership. That is valid only for requests that began before
-    /// this call.
+    /// Returns this node's ID and current vote, if it is a follower. The caller sends them to the leader, which counts this node
+    /// towards the majority that confirms its leadership. The vote may be used only for client requests that began before this
+    /// call.
     pub(crate) async fn vote_as_follower(&self) -> Result<Option<(NodeId, Vote)>, KvError> {
         // A starting node first checks with the other members that its disk was not rolled back. Until then its stored vote may
         // be outdated, so it is not returned.
         if !matches!(self.route(), Route::Remote(_)) || self.consensus.gate.stage().waits() {
             return Ok(None);
         }
-        // Raft gives no answer while it waits for a disk.
+        // Raft does not answer while it waits for a disk, so this query needs a timeout.
         match tokio::time::timeout(OWN_VOTE_TIMEOUT, self.raft.with_raft_state(|state| *state.vote_ref()))
             .await
         {
@@ -237,8 +238,8 @@ impl Replica {
         names.into_iter().flatten().find(|name| !name.is_empty())
     }
 
-    /// Whether, according to this node's state, an operator has removed the member with this public key, and has not admitted
-    /// the key again.
+    /// Whether the machine with this public key is barred from the cluster: an operator has removed it, and has not admitted it
+    /// again. The answer comes from this node's state.
     ///
     /// # Errors
     /// If a row is corrupt.
@@ -264,9 +265,11 @@ impl Replica {
         KvError::NoQuorum { waited_ms, reason }
     }
 
-    /// Chooses whether the request is applied by the rules of cluster version 2, which decide how much it may delete, compare,
-    /// restore and purge. It sets `follows_version_2` if these rules matter for the request, and either the cluster has version
-    /// 2 or the request needs that version anyway.
+    /// Sets `request.follows_version_2`, which makes replicas apply the request by the rules of cluster version 2. Those rules
+    /// decide how much a request may delete, compare, restore and purge.
+    ///
+    /// The flag is set if the cluster has at least version 2, or the request needs that version anyway. It stays unset for kinds
+    /// of requests that the rules do not affect.
     pub(crate) fn choose_rules(&self, request: &mut Request) -> Result<(), KvError> {
         let do_matter =
             !matches!(request.op(), Op::LeaseGrant(_) | Op::Auth(_) | Op::Admission(_) | Op::Noop(_));
@@ -288,8 +291,8 @@ impl Replica {
         self.replaced.load(Ordering::Acquire)
     }
 
-    /// Stops serving if `finding` says that a recovery has replaced the cluster, and serves again if it is
-    /// `None`. Returns the finding if it is new.
+    /// Records whether `aspen-node recover` has replaced this node's cluster. `Some` stores the problem report `finding`, and
+    /// makes this node stop serving. `None` clears it, and lets the node serve again. Returns the finding if it is new.
     pub fn set_replaced(&self, finding: Option<Finding>) -> Vec<Finding> {
         let is_replaced = finding.is_some();
         let new = self.findings.set(CLUSTER_REPLACED, finding.into_iter().collect());
@@ -297,8 +300,9 @@ impl Replica {
         new
     }
 
-    /// Fails if this node was removed, was excluded as rolled back or diverged, or belongs to a cluster that a recovery has
-    /// replaced. Its state no longer advances then, so even stale reads are refused.
+    /// Fails if this node is no longer a working member. That is so if it was removed, was excluded for a rolled-back disk or a
+    /// diverged log, or its cluster was replaced by a recovery. Its state no longer advances then, so even stale reads are
+    /// refused.
     pub(crate) fn ensure_member(&self) -> Result<(), KvError> {
         if self.is_replaced() {
             let reason =
@@ -312,7 +316,8 @@ impl Replica {
         if self.is_removed() { Err(KvError::Removed { node_id: self.node_id() }) } else { Ok(()) }
     }
 
-    /// Waits for a step of a read until the request's deadline. It fails sooner if a write to the disk is known to hang.
+    /// Awaits `work`, which is part of a read, and fails at the deadline `until`. It fails sooner if a write to the disk is
+    /// known to hang.
     pub(crate) async fn read_in_time<T>(
         &self,
         until: tokio::time::Instant,
@@ -339,7 +344,7 @@ impl Replica {
         }
     }
 
-    /// Whether this node's disk lets it lead.
+    /// Whether this node's disk is healthy enough for the node to be the leader.
     pub(crate) fn is_disk_healthy(&self) -> bool {
         self.disk.status(std::time::Instant::now()).state.may_lead()
     }
@@ -370,8 +375,10 @@ impl Replica {
     }
 
     /// Returns the time since this node last saw a member restart. It detects restarts by comparing the members' start counts in
-    /// the replicated state with those of the previous call. Followers call it too, so that a change of leader does not restart
-    /// the wait of `raft.version_raised_after_ms`.
+    /// the replicated state with those of the previous call.
+    ///
+    /// The wait of `raft.version_raised_after_ms` before a cluster version raise counts from that restart. Followers call this
+    /// too, so that a new leader does not begin the wait again.
     pub(crate) fn observe_starts(&self) -> Duration {
         let mut seen = self.starts.lock().expect("no code panics while it holds this lock");
         let now = tokio::time::Instant::now();
@@ -418,7 +425,8 @@ impl Replica {
         self.read_in_time(deadline(), self.reader.lease_key_bytes(id)).await?.map_err(unreadable)
     }
 
-    /// The audit record of an operation that begins now. It has the cluster's time, by which the audit log is ordered.
+    /// Creates the audit record of an operation that begins now. Its timestamp is the cluster's time, because the audit log is
+    /// ordered by that time.
     pub fn audit_record(&self, user: &str, action: &str, detail: &str) -> AuditRecord {
         AuditRecord {
             at_ms: self.reader.clock().now_ms(),

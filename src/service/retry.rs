@@ -1,4 +1,4 @@
-//! The outcome of one attempt to have the leader serve a request, and the rules for when a retry is harmless.
+//! Decides whether a request to the leader can safely be retried, based on how the last attempt ended.
 
 use std::time::Duration;
 
@@ -8,10 +8,11 @@ use tokio::time::Instant;
 use crate::REQUEST_RETRY_INTERVAL_MS;
 
 /// How long a membership change is retried while another change is in progress. For example, an operator may promote a new
-/// member as soon as it serves, which is a moment before the leader has seen it catch up and has finished adding it.
+/// member as soon as it serves. The leader may then need another moment to see that it has caught up, and to finish adding it.
 const OTHER_CHANGE_TIMEOUT_MS: u64 = 2_000;
 
-/// Pause before a membership change is retried while another is in progress. Each attempt is logged, and may connect to a new member.
+/// Pause before a membership change is retried while another is in progress. It is longer than the usual retry pause, because
+/// each attempt is logged and may connect to a new member.
 const OTHER_CHANGE_RETRY_INTERVAL_MS: u64 = 400;
 
 /// How an attempt ended.
@@ -44,7 +45,8 @@ impl<T> Attempt<T> {
         }
     }
 
-    /// The result of a request that is not tried again.
+    /// Converts the last attempt into the request's final result. An undelivered request becomes `NoQuorum`, and an unanswered
+    /// one becomes `OutcomeUnknown`.
     pub(super) fn into_result(self, waited_ms: u64) -> Result<T, ClusterError> {
         match self {
             Self::Done(result) => result,
@@ -59,7 +61,7 @@ impl<T> Attempt<T> {
 pub(super) struct Retry {
     bound_ms: u64,
     ends_at: Instant,
-    /// Since when no attempt has reached a leader.
+    /// When the current run of attempts that reached no leader began. It is `None` if the last attempt may have reached one.
     undelivered_since: Option<Instant>,
     /// An earlier attempt may have taken effect.
     unknown: bool,
@@ -124,12 +126,12 @@ impl Retry {
         left_ms > OTHER_CHANGE_TIMEOUT_MS && self.bound_ms.saturating_sub(left_ms) < OTHER_CHANGE_TIMEOUT_MS
     }
 
-    /// Returns the error to report after the last attempt was refused with `error`. That is `error` itself, or an unknown
-    /// outcome if an earlier attempt may nevertheless have taken effect.
+    /// Returns the error for the client after the last attempt was refused with `error`. Normally that is `error` itself. It is
+    /// `OutcomeUnknown` if an earlier attempt may have taken effect, and `error` does not rule that out.
     pub(super) fn refusal(&self, error: ClusterError) -> ClusterError {
-        // A transient refusal describes the cluster only as it is now, so it does not rule out that an earlier attempt was
-        // applied. Since that attempt, the session may have been forgotten, the disk filled up, permissions changed, a node
-        // removed, refused or stopped, or a leader with an older build elected.
+        // These refusals describe the cluster only as it is now, so an earlier attempt may still have been applied. Their cause
+        // may have arisen after that attempt. For example, the session was forgotten, the disk filled up, or permissions
+        // changed. Or a node was removed, refused or stopped, or a leader with an older build was elected.
         let is_transient = matches!(&error, ClusterError::Kv(error) if error.is_transient());
         let says_nothing_of_earlier_ones = is_transient
             || matches!(

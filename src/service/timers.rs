@@ -1,12 +1,12 @@
 //! Triggers heartbeats and elections with timings that openraft's settings cannot express.
 //!
-//! openraft has a single setting for both the interval and the timeout of heartbeats. It also campaigns only a whole election
-//! timeout after the leader's lease has ended (the lease is the time after a leader's last message in which a follower refuses
-//! to vote for others).
+//! openraft has a single setting for both the interval and the timeout of heartbeats. It also campaigns late: a whole election
+//! timeout after the leader's lease has ended. The lease is the time after a leader's last message in which a follower refuses
+//! to vote for others.
 //!
-//! This module sends heartbeats more often than they time out. It lets a follower campaign as soon as the lease ends, if the
-//! leader's messages have been arriving steadily. If they have had long gaps, the follower waits longer, up to openraft's own
-//! timer.
+//! This module sends heartbeats at an interval that is shorter than their timeout. It lets a follower campaign as soon as the
+//! lease ends, if the leader's messages have been arriving steadily. If they have had long gaps, the follower waits longer, but
+//! no longer than openraft would.
 //!
 //! # Invariants
 //! An election that this module starts begins with a pre-vote, so it succeeds only if a majority has not heard the leader for
@@ -27,16 +27,16 @@ use crate::replica::Replica;
 /// A leader counts as unresponsive after this multiple of the longest recent gap between its messages.
 const GAPS_UNTIL_ELECTION: u32 = 3;
 
-/// For how many heartbeat intervals a node must have measured the gaps between the leader's messages, before it derives its
-/// election timeout from those gaps.
+/// A node derives its election timeout from the gaps between the leader's messages, but only after measuring them for this many
+/// heartbeat intervals. Until then it uses openraft's timeout.
 const HEARTBEATS_OBSERVED_MIN_COUNT: u32 = 50;
 
-/// How often a pre-vote is tried in one heartbeat interval. Retries are needed because each voter refuses the pre-vote until the
-/// leader's lease has also ended by its own clock.
+/// The number of pre-vote attempts per heartbeat interval. Retries are needed because each voter refuses pre-votes for a fixed
+/// time (the leader's lease) after it last heard the leader. That time ends at a different moment on each voter.
 const PRE_VOTES_PER_HEARTBEAT: u32 = 4;
 
-/// Sends heartbeats while this node leads and reaches a majority, and notices failed leadership transfers and elections. Runs
-/// until the replica is dropped.
+/// Sends heartbeats while this node leads and reaches a majority. It also ends leadership transfers that have timed out, and
+/// logs why elections keep failing. Runs until the replica is dropped.
 pub(super) async fn send_heartbeats(replica: Weak<Replica>) {
     let take_over = |replica: Arc<Replica>| {
         replica.raft.runtime_config().heartbeat(false);
@@ -65,7 +65,7 @@ pub(super) async fn send_heartbeats(replica: Weak<Replica>) {
     }
 }
 
-/// Campaigns as soon as the leader is unresponsive. Runs until it is dropped.
+/// Starts an election whenever the leader becomes unresponsive. Runs until the returned future is dropped.
 pub fn campaign(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let Replica { raft, timings, consensus, .. } = &*replica;
@@ -80,16 +80,16 @@ pub fn campaign(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
                         consensus.longest_gap(interval * HEARTBEATS_OBSERVED_MIN_COUNT),
                     ),
                 ),
-                // No leader has been heard since the start, so wait for a whole lease. At startup openraft renews the last
-                // leader's lease, although that leader may be dead.
+                // No leader has been heard since startup, so wait for the full length of a leader lease. At startup openraft
+                // renews the last leader's lease, even if that leader is dead, and grants no votes until it ends.
                 None => (started_at.elapsed(), Duration::from_millis(timings.election_timeout_max_ms)),
             };
             let pause = match unheard {
                 _ if unheard < timeout => timeout - unheard,
                 _ if unheard < openraft_timeout(timings) => {
-                    // Campaign only if this node's vote is committed. An uncommitted vote means that an election is in progress,
-                    // which a new election would abort. Raft is asked directly, because its metrics do not show a vote that is
-                    // still being written to disk.
+                    // Campaign only if this node is a follower of an elected leader, which openraft calls a committed vote. An
+                    // uncommitted vote means that an election is in progress, and a new election would abort it. Raft is asked
+                    // directly, because its metrics do not show a vote that is still being written to disk.
                     let follows = raft.with_raft_state(|state| {
                         state.server_state == ServerState::Follower && state.vote_ref().is_committed()
                     });
@@ -117,7 +117,7 @@ fn election_timeout(timings: &RaftTimings, longest_gap: Option<Duration>) -> Dur
     (longest_gap * GAPS_UNTIL_ELECTION).clamp(lease, openraft_timeout(timings))
 }
 
-/// The least time after which openraft campaigns by itself.
+/// The shortest time without a message from the leader after which openraft starts an election by itself.
 fn openraft_timeout(timings: &RaftTimings) -> Duration {
     Duration::from_millis(timings.election_timeout_max_ms + timings.election_timeout_min_ms)
 }

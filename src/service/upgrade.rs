@@ -1,12 +1,14 @@
 //! Decides whether the cluster version may rise, and explains why not (ADR 0031).
 //!
-//! The version that each member supports is in the replicated state. Two other inputs come from each member's reports: its
-//! setting `cluster_version_max`, and its timer of the downgrade window (the time after an upgrade in which the old build can
-//! still return). They cannot be in the state, which may hold nothing that the previous release cannot read.
+//! The replicated state records the version that each member supports. Two other inputs come from each member's status reports:
+//! its setting `cluster_version_max`, and its timer for the downgrade window. That window is the time after an upgrade in which
+//! the old build can still return. These two inputs cannot be in the state, because the previous release must be able to read
+//! everything there.
 //!
 //! # Invariants
-//! The version never rises past a member's `cluster_version_max`. It does not rise until this node has a report that each member
-//! sent after its last recorded start. While a machine is rejoining under a new ID (healing), only `finalize` raises it.
+//! - The version never rises past a member's `cluster_version_max`.
+//! - The version rises only once this node has a report from every member, sent after that member's last recorded start.
+//! - While a machine is rejoining under a new ID (healing), only `aspen upgrade finalize` raises the version.
 
 use std::time::Duration;
 
@@ -19,7 +21,7 @@ use tokio::time::{Instant, sleep};
 use crate::replica::Replica;
 use crate::{REQUEST_RETRY_INTERVAL_MS, unreadable};
 
-/// What each version adds, for operators.
+/// The features that each cluster version enables. The status lists them to show operators what a pending upgrade will add.
 const FEATURES: [(ClusterVersion, &str); 6] = [
     (ClusterVersion::SECOND, "long keys and large deletes"),
     (ClusterVersion::THIRD, "restores of users"),
@@ -38,13 +40,14 @@ pub(super) struct Upgrade {
     pub version: ClusterVersion,
     members: Vec<Member>,
     /// The downgrade settings of recently removed members. They still count, because a machine that rejoins under a new ID is
-    /// briefly not a member. Only `finalize` ignores them.
+    /// briefly not a member. Only `aspen upgrade finalize` ignores them.
     departed: Vec<RollbackTerms>,
-    /// The machines that are expected to rejoin under new IDs, named by their last IDs. They hold the cluster version back,
-    /// because this node may never have seen their `cluster_version_max`.
+    /// The machines that are expected to rejoin under new IDs, each given by its last ID and name. They block an automatic raise
+    /// of the cluster version, because this node may never have seen their `cluster_version_max`.
     healing: Vec<String>,
     has_former_members: bool,
-    /// The remaining time of `raft.version_raised_after_ms`, which replaces the downgrade window if it is set.
+    /// The remaining wait before the cluster version may rise, if `raft.version_raised_after_ms` is set. That setting replaces
+    /// the downgrade window.
     explicit_left: Option<Duration>,
 }
 
@@ -62,7 +65,8 @@ struct Member {
 }
 
 impl Member {
-    /// The highest version that the member allows, as far as this node knows.
+    /// The highest cluster version that the member allows: the version that its build supports, capped by its
+    /// `cluster_version_max` if this node knows that setting.
     fn allows(&self) -> ClusterVersion {
         self.terms
             .as_ref()
@@ -129,7 +133,8 @@ impl Upgrade {
         self.allowed().filter(|to| !is_pinned(*to) && all_reported && (self.is_new() || has_ended))
     }
 
-    /// The version that the cluster has after `aspen upgrade finalize`.
+    /// Returns the cluster version that `aspen upgrade finalize` would result in. Fails with the reasons if a member blocks the
+    /// upgrade.
     pub fn finalized(&self) -> Result<ClusterVersion, ClusterError> {
         if self.newest() <= self.version {
             return Ok(self.version);
@@ -163,8 +168,8 @@ impl Upgrade {
         })
     }
 
-    /// Whether the cluster is still at the first version, has never lost a member, and has no member that has
-    /// ever run another build.
+    /// Whether the cluster is new, so that its version may rise without waiting for the downgrade window. A new cluster is at
+    /// the first version and has never lost a member, and each member has only ever run one build.
     pub fn is_new(&self) -> bool {
         let has_run_one_build = |member: &Member| match &member.terms {
             Some(terms) if terms.starts > 0 => terms.starts == 1 || terms.timer.old_starts.is_empty(),
@@ -185,7 +190,8 @@ impl Upgrade {
         self.members.iter().all(|member| member.answers)
     }
 
-    /// The members whose recorded build supports a lower cluster version than this build does, each with its recorded start count.
+    /// Returns the ID and start count of each member that is not upgraded yet. Such a member supports a lower cluster version
+    /// than this build does, according to the replicated state.
     pub fn outdated(&self) -> Vec<(NodeId, u64)> {
         let outdated = self.members.iter().filter(|member| member.supports < ClusterVersion::NEWEST);
         outdated.filter_map(|member| Some((member.node_id, member.starts?))).collect()
@@ -205,7 +211,7 @@ impl Upgrade {
         })
     }
 
-    /// The highest version that all members allow, if the cluster is below it.
+    /// The highest cluster version that all members allow, or `None` if that is not above the current version.
     fn allowed(&self) -> Option<ClusterVersion> {
         self.members.iter().map(Member::allows).min().filter(|allowed| *allowed > self.version)
     }
@@ -224,7 +230,8 @@ impl Upgrade {
     }
 }
 
-/// The last IDs and names of the machines that were removed at their own request, and may still rejoin under new IDs.
+/// Lists the machines that were removed at their own request, and may still rejoin under new IDs. Each is given by its last ID
+/// and its name.
 fn healing(replica: &Replica, members: &[Member]) -> Result<Vec<String>, KvError> {
     let now_ms = replica.reader.clock().now_ms();
     let mut machines = replica.reader.released_machines().map_err(unreadable)?;
@@ -233,7 +240,8 @@ fn healing(replica: &Replica, members: &[Member]) -> Result<Vec<String>, KvError
     Ok(machines.iter().map(|machine| machine.node_id.named(Some(&machine.name))).collect())
 }
 
-/// Waits briefly if the cluster is new, and its leader is about to raise the cluster version from 1.
+/// Waits up to `FIRST_VERSION_TIMEOUT` for the leader of a new cluster to raise the cluster version from 1. Returns at once if
+/// no such raise is expected.
 pub(super) async fn await_first_version(replica: &Replica) {
     let until = Instant::now() + FIRST_VERSION_TIMEOUT;
     let is_expected = || {

@@ -6,17 +6,19 @@ use aspen_model::{Declaration, NodeId};
 
 use super::topology::{Node, Occupant, Topology};
 
-/// The codes of the findings with which the leader's reconciler reports a membership change that it makes or expects.
+/// The finding codes that mean that the leader is changing the membership automatically, or expects to. The leader's reconciler
+/// reports them.
 const CHANGE_CODES: [&str; 4] =
     ["membership_changes", "membership_waits", "member_diverged", "declared_not_member"];
 
 const CONFLICT_ACTION: &str = "it is running, so keep it and its data. If copies of machines run, as in a restore drill, stop all copies first. Then follow `aspen status` on that member and on this node";
 
-/// The advice for adding voters to a cluster of one node. Such a cluster can still choose between a list of members and join
-/// tickets. The advice is a list, because a listed member can rejoin by itself after it has lost its data.
+/// The advice for adding voters to a single-node cluster. Such a cluster can still choose between a member list
+/// (`initial_cluster`) and join tickets. The advice recommends the list, because a listed member can rejoin by itself after
+/// losing its data.
 const GROW_ACTION: &str = "list this machine and two more in `initial_cluster` on all three, and give them the same `cluster_secret_file`. Then restart this node, and start the others";
 
-/// The advice for a cluster that was formed with join tickets.
+/// The advice for adding a voter to a cluster that was formed with join tickets.
 const JOIN_ACTION: &str = "add a voter with `aspen ticket new` and `aspen-node --join TICKET`. Unlike a machine in `initial_cluster`, it usually needs a new ticket if it loses its data";
 
 /// The name of the setting that lists the cluster's members, such as `initial_cluster`. It is `None` for a cluster that was
@@ -25,7 +27,7 @@ fn setting(topology: &Topology<'_>) -> Option<&'static str> {
     topology.voters().filter_map(Node::declaration).find_map(Declaration::setting)
 }
 
-/// The messages of the reconciler's findings that have one of these codes.
+/// Returns the message of each finding that any member has reported with one of `codes`.
 fn reported<'a>(topology: &'a Topology<'a>, codes: &'a [&str]) -> impl Iterator<Item = &'a str> {
     let findings = topology.nodes.iter().flat_map(Node::findings);
     findings.filter(|finding| codes.contains(&finding.code.as_str())).map(|finding| finding.message.as_str())
@@ -38,8 +40,8 @@ fn mentions(message: &str, id: NodeId) -> bool {
         .any(|rest| !rest.starts_with(|next: char| next.is_ascii_digit()))
 }
 
-/// Advice on how to add a voter, followed by the text `more`. If the leader's reconciler is already changing the membership, or
-/// expects to, the advice only refers to the reconciler's findings.
+/// Returns advice on how to add a voter, with `more` appended. If the leader is already changing the membership automatically,
+/// or expects to, the advice only points to the leader's findings.
 pub(super) fn add_voter(topology: &Topology<'_>, more: &str) -> String {
     if reported(topology, &CHANGE_CODES).next().is_some() {
         return "the leader changes the voters by itself. The other findings say what it waits for"

@@ -12,8 +12,8 @@ use super::topology::{Fault, Node, Occupant, Outage, Topology, relays_between};
 use super::{advice, declarations};
 use crate::members::applicant::WAITS_TO_JOIN;
 
-/// The doctor reports a member whose clock is off by more than this. Consensus and leases do not compare clocks, but the expiry
-/// of certificates depends on them.
+/// The doctor reports a member whose clock differs from this node's by more than this. Consensus and leases do not compare
+/// clocks, but certificate expiry checks need correct clocks.
 const CLOCK_OFFSET_MAX_MS: u64 = 1_000;
 
 /// The doctor reports a member whose average fsync takes longer than this. A spinning disk needs about a third of this time.
@@ -25,7 +25,8 @@ const OUTSIDER_CODES: [&str; 4] = [WAITS_TO_JOIN, CLUSTER_REPLACED, NODE_ROLLED_
 const LAG_ACTION: &str =
     "wait until it has caught up. If it does not, check its CPU, its disk and its path to the leader";
 
-/// Returns this node's own findings if it takes no part in its cluster. Such a node cannot check the members.
+/// If `report` shows that this node takes no part in its cluster, returns the node's own findings, most severe first. Otherwise
+/// returns `None`. Such a node cannot check the other members.
 pub(super) fn of_outsider(own: &str, report: &NodeReport) -> Option<Vec<Finding>> {
     let mut findings = report.vitals.as_ref().map(|vitals| vitals.findings.clone()).unwrap_or_default();
     if !findings.iter().any(|finding| OUTSIDER_CODES.contains(&finding.code.as_str())) {

@@ -18,23 +18,23 @@ use aspen_store::files::durability::fsync_monitor::SYNC_STALLED_MS;
 
 use crate::members::applicant::WAITS_TO_JOIN;
 
-/// The most committed entries that a member may have left to apply and still count as healthy. The members' reports are not
-/// taken at the same instant, so a busy cluster shows a lag of some thousands.
+/// A member counts as unhealthy if it has more than this many committed entries left to apply. The limit is generous because the
+/// members' reports are taken at different instants, so a busy cluster shows a lag of several thousand entries.
 const LAG_MAX_ENTRIES: u64 = 10_000;
 
-/// The longest time by which a member may lag and still count as healthy. If a majority depended on that member, requests would
-/// wait for about as long.
+/// A member counts as unhealthy if its state lags behind the leader by more than this time. If that member were needed for a
+/// majority, requests would be delayed by about its lag.
 const LAG_MAX_MS: u64 = 5_000;
 
-/// A member that the leader has heard within this time is running.
+/// A member is considered running if the leader has heard from it within this time.
 const HEARD_WITHIN_MS: u64 = 1_500;
 
-/// What runs at the address of a member that has sent no report, as far as the connection error shows.
+/// What is running at the address of a member that sent no report, as inferred from the connection error.
 #[derive(Clone, Copy)]
 pub(super) enum Occupant {
     /// The member's machine is running, but waits for the cluster to assign it a new node ID.
     Waiting,
-    /// A node with another key.
+    /// A node answers there, but its public key is not the member's.
     OtherKey,
     /// A process with the member's key refuses this node.
     Refusing,
@@ -43,8 +43,8 @@ pub(super) enum Occupant {
     Conflicting,
 }
 
-/// Maps phrases in the transport's error messages to what runs at a member's address. An older build that waits for a new node
-/// ID is recognized by the error that it offers no protocol.
+/// Maps phrases in the transport's error messages to what is running at a member's address. The phrase "doesn't support any
+/// known protocol" identifies an older build that is waiting for a new node ID.
 const OCCUPANTS: [(&str, Occupant); 9] = [
     ("may hold committed writes", Occupant::Conflicting),
     ("have committed different writes", Occupant::Conflicting),
@@ -68,12 +68,12 @@ pub(super) struct Node<'a> {
     pub is_behind_leader: bool,
 }
 
-/// Why a member cannot be counted on for a majority.
+/// Why a member is unhealthy, and so is not counted when the doctor checks for a majority.
 pub(super) enum Fault<'a> {
     Down,
     Stopping,
     Disk(DiskState),
-    /// Its disk is not full, but too small for what the leader sends.
+    /// The member's disk is not full, but has too little space for the data that the leader sends.
     NoSpace,
     /// The member does not serve. The text is its own description of its state.
     NotServing(&'a str),
@@ -118,7 +118,8 @@ impl<'a> Node<'a> {
         self.vitals()?.serve_relay.as_deref()
     }
 
-    /// Whether the member acknowledges entries at this moment, even if it lags or its disk has just recovered.
+    /// Whether the member can acknowledge entries right now. That includes a member that lags, or whose disk has only just
+    /// recovered from a stall.
     fn is_working(&self) -> bool {
         match self.fault() {
             None | Some(Fault::Lags(_) | Fault::IsLate(_)) => true,
@@ -163,7 +164,7 @@ pub(super) struct Outage<'a> {
 /// The members and their reports, from which the doctor computes which failures leave a quorum.
 pub(super) struct Topology<'a> {
     pub nodes: Vec<Node<'a>>,
-    /// The sets of voters of a joint membership, each of which needs its majority.
+    /// During a joint membership change, the old and the new voter sets; a quorum then needs a majority of each. Empty otherwise.
     pub joint_voters: &'a [BTreeSet<NodeId>],
 }
 
@@ -219,7 +220,8 @@ impl<'a> Topology<'a> {
         self.voters().count() / 2 + 1
     }
 
-    /// Whether any member serves requests, which it does only under a leader.
+    /// Whether the cluster has a leader. This is inferred from any member reporting `Serving`, because a member serves only
+    /// while it has a leader.
     pub fn has_leader(&self) -> bool {
         self.nodes.iter().any(|node| node.report.is_some_and(|report| report.state == NodeState::Serving))
     }
@@ -240,8 +242,8 @@ impl<'a> Topology<'a> {
         self.has_quorum_without(outage.node, |one, other| self.stays_connected(one, other, outage))
     }
 
-    /// Whether an outage loses the quorum only because it takes down a relay: enough voters remain, but they no longer reach
-    /// each other.
+    /// Whether `outage` breaks the quorum only because it takes down a relay. Enough voters would remain, but they could no
+    /// longer reach each other.
     pub fn fails_by_relay(&self, outage: Outage<'_>) -> bool {
         !self.has_quorum(outage)
             && self.has_quorum_without(outage.node, |a, b| relays_between(a, b).is_some())
@@ -277,7 +279,8 @@ impl<'a> Topology<'a> {
         let is_lost = |url: &str| {
             outage.relay == Some(url) || (lost_server.is_some() && self.server_of(url) == lost_server)
         };
-        // A node cannot switch to another relay if its build is too old to report `vitals`, or if its configured relay has TLS.
+        // The two nodes can switch to another member's relay only if both builds are new enough to report `vitals`, and their
+        // current relays do not use TLS.
         let can_fail_over = one.vitals().is_some()
             && other.vitals().is_some()
             && relays.iter().all(|url| url.starts_with("http://"))
@@ -287,8 +290,8 @@ impl<'a> Topology<'a> {
         can_fail_over || !relays.into_iter().any(is_lost)
     }
 
-    /// Whether the members know of the relay that the member `server` runs. They learn of it only if `server` uses that relay as
-    /// its home relay, the one through which it is reached.
+    /// Whether the other members know about the relay that `server` runs. They learn of it only if it is also `server`'s home
+    /// relay, the relay through which `server` is reached.
     fn is_announced(&self, server: &Node<'a>) -> bool {
         server.member.relay_url.as_deref().is_some_and(|url| self.server_of(plain(url)) == Some(server.id()))
     }
@@ -303,7 +306,8 @@ impl<'a> Topology<'a> {
         self.nodes.iter().filter(move |node| node.serve_relay().is_some() && is_running(node))
     }
 
-    /// The URLs of the relays that members are reached through, or that carry a path.
+    /// Returns the URLs of the relays in use: the relay through which each reporting member is reached, and any relay that
+    /// carries traffic between two such members.
     pub fn relays(&self) -> BTreeSet<&'a str> {
         let answering = || self.nodes.iter().filter(|node| node.report.is_some());
         let homes = answering().filter_map(|node| node.member.relay_url.as_deref()).map(plain);
@@ -311,9 +315,11 @@ impl<'a> Topology<'a> {
         homes.chain(pairs.filter_map(|(one, other)| relays_between(one, other)).flatten()).collect()
     }
 
-    /// The member whose machine probably runs the relay at `url`, and whose failure would therefore take down that relay. It
-    /// prefers a member whose relay listens on exactly that address. Otherwise it accepts a member with a matching IP address,
-    /// home relay or port, because a needless warning is better than a missing one.
+    /// Guesses which member's machine runs the relay at `url`. If that member fails, the relay is assumed to fail too.
+    ///
+    /// The best match is a member whose relay listens on exactly that address. Failing that, it takes the only member with that
+    /// IP address, then a relay server that is reached through `url`, then one on the same port. Loose matches are accepted
+    /// because a needless warning is better than a missing one.
     pub fn server_of(&self, url: &str) -> Option<NodeId> {
         let (host, port) = host_and_port(url);
         let ip = host.trim_matches(['[', ']']).parse::<IpAddr>().ok();
@@ -335,7 +341,8 @@ impl<'a> Topology<'a> {
     }
 }
 
-/// The relays that two members use for each other: none on a direct path. Returns `None` if they have no connection.
+/// Returns the relays through which two members reach each other. The set is empty if their path is direct. Returns `None` if
+/// they have no connection.
 pub(super) fn relays_between<'a>(one: &Node<'a>, other: &Node<'a>) -> Option<BTreeSet<&'a str>> {
     let paths: Vec<_> = [(one, other), (other, one)]
         .into_iter()

@@ -51,8 +51,8 @@ struct Cursor {
     _share: ReplyShare,
 }
 
-/// The keys of one operation of a query that did not fit into the first reply. The member may fetch them more than once,
-/// starting from the beginning.
+/// The unsent keys of one operation in a query, which did not fit into the first reply. `start` is kept so that the lagging
+/// member can fetch these keys again from the beginning.
 struct Operation {
     start: Keys,
     /// The number of chunks read so far, and the keys that remain after them. It is `None` before the first chunk, and while a
@@ -104,8 +104,8 @@ impl ServedReads {
         self.state.await_linearizable(deadline()).await?;
         let query =
             query.checked(self.state.replica.reader.revision()).map_err(|reason| self.refusal(reason))?;
-        // Reserve memory for the query's operations. The decoded query already takes that memory, so wait no longer than the
-        // member waits for the reply.
+        // Reserve memory for the query's operations. The decoded query occupies that memory even while it waits here, so give up
+        // once the member has stopped waiting for the reply.
         let reserved = self.kv.reply_memory().reserve_operations(Flow::current(), query.operations());
         let reserved = tokio::time::timeout(left(deadline()), reserved).await;
         let reserved = reserved
@@ -178,7 +178,7 @@ impl ServedReads {
     }
 }
 
-/// Finds an operation, and marks its cursor as used.
+/// Returns the operation that `at` refers to, and resets the idle time of its cursor.
 fn operation_at(cursors: &mut BTreeMap<CursorId, Cursor>, at: Position) -> Option<&mut Operation> {
     let cursor = cursors.get_mut(&at.cursor)?;
     cursor.used_at = Instant::now();

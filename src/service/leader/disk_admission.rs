@@ -1,7 +1,7 @@
-//! Decides whether there is enough disk space, on healthy disks, to propose a write.
+//! Decides whether there is enough space on healthy disks to propose a write.
 //!
-//! The leader decides before the write is in any log, because a committed entry must be applied however full the disk is. This
-//! check must never refuse a read, and never let a write wait for a disk that cannot store it.
+//! The leader decides before the write enters any log, because a committed entry must be applied however full the disk is. This
+//! check must never refuse a read. It must also never leave a write waiting for a disk that cannot store it.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -26,8 +26,8 @@ use crate::replica::Replica;
 use crate::retry::Attempt;
 use crate::unreadable;
 
-/// If a delete lacks disk space, and its keys with their overhead exceed this size, it is refused as too large instead of for
-/// lack of space. The client library then deletes in smaller parts.
+/// Decides which error a delete gets when there is no disk space for it. If its keys, including overhead, exceed this size, the
+/// error is "too large" instead of "disk full". The client library then retries the delete in smaller parts.
 const SMALL_DELETE_MAX_BYTES: usize = limits::DELETE_MAX_KEYS * limits::KV_OVERHEAD_BYTES;
 
 async fn decode(proposal: &Proposal) -> Result<Request, KvError> {
@@ -77,8 +77,8 @@ impl DiskAdmission {
         let can_be_split =
             request.session.is_some() && growth == Growth::Frees && deleted > SMALL_DELETE_MAX_BYTES as u64;
         match reserved {
-            // Report the delete as too large, and not as lacking disk space. On that error the client library deletes in smaller
-            // parts, and so frees the disk.
+            // Report the delete as too large instead of reporting a full disk. The client library then retries it in smaller
+            // parts, which can still free disk space.
             Err(Attempt::Done(_)) if can_be_split => {
                 let (max_keys, max_bytes) = (limits::DELETE_MAX_KEYS, SMALL_DELETE_MAX_BYTES);
                 Err(Attempt::Done(Err(KvError::DeletesTooMuch { max_keys, max_bytes }.into())))
@@ -87,8 +87,8 @@ impl DiskAdmission {
         }
     }
 
-    /// Reserves disk space for a membership change. Like a delete, the change may use the space that is held in reserve on a
-    /// full disk.
+    /// Reserves disk space for a membership change. Like a delete, the change may use the emergency reserve, so it can proceed
+    /// when the disk counts as full.
     pub(crate) async fn reserve_space_for_membership<T>(&self) -> Result<ReservedSpace, Attempt<T>> {
         self.refuse_if_hanging(Instant::now())?;
         let reserved = self.replica.disk.reserve(Growth::Frees, 0).await;
@@ -108,8 +108,8 @@ impl DiskAdmission {
         }
     }
 
-    /// Refuses a write unless a majority of the voters has disk space for it. It would otherwise wait in the
-    /// log, neither committed nor refused.
+    /// Refuses a write unless a majority of the voters has disk space for it. Without this check, the write would be stuck in
+    /// the log, neither committed nor refused.
     fn refuse_without_quorum<T>(
         &self,
         unhealthy: &UnhealthyDisks,
@@ -140,8 +140,8 @@ impl DiskAdmission {
         Err(self.refused(KvError::DiskFull { node_id: *node_id, free_bytes, kept_bytes, needed_bytes }))
     }
 
-    /// The outcome of a write for which this leader lacks disk space. The write is retried if a healthy voter
-    /// is about to take over, and fails otherwise.
+    /// Decides what happens to a write for which this leader has no disk space. The write is retried if a healthy voter is about
+    /// to take over the leadership. Otherwise it fails.
     fn refusal<T>(&self, no_room: NoSpace, growth: Growth, unhealthy: &UnhealthyDisks) -> Attempt<T> {
         let error = self.replica.disk_full(no_room);
         // A follower counts as a possible successor if it has answered within this time. The time is generous, because a busy
@@ -158,8 +158,8 @@ impl DiskAdmission {
         self.refused(error)
     }
 
-    /// Fails a write for lack of disk space, unless this node has lost the leadership since it took the
-    /// write: another leader may have space.
+    /// Fails a write with `error`, a disk space error, if this node still leads. Otherwise the write is marked for a retry,
+    /// because the new leader may have space.
     fn refused<T>(&self, error: KvError) -> Attempt<T> {
         match self.replica.route() {
             Route::Local => Attempt::Done(Err(error.into())),
@@ -167,8 +167,8 @@ impl DiskAdmission {
         }
     }
 
-    /// Returns whether a request adds or frees data, and how many bytes it may write beyond its own size: for
-    /// the keys that it deletes, and the values that it copies.
+    /// Returns whether a request adds or frees data, and how many bytes it may write in addition to its own size. The additional
+    /// bytes come from the keys that it deletes and the values that it copies.
     async fn growth(&self, request: &Request) -> Result<(Growth, u64), KvError> {
         let (adds, lists) = match request.op() {
             Op::Compaction(_) | Op::HistoryPurge(_) | Op::Admission(_) | Op::Auth(_) | Op::Noop(_) => {
@@ -192,7 +192,7 @@ impl DiskAdmission {
         };
         let copies =
             if let Op::Txn(txn) = request.op() { copies(&txn.success).max(copies(&txn.failure)) } else { 0 };
-        // Only one branch of a transaction runs, so the larger one counts.
+        // Only one branch of a transaction runs, so count the branch that deletes more bytes.
         let mut most = 0;
         for ranges in lists.into_iter().filter(|ranges| !ranges.is_empty()) {
             most = most.max(self.replica.reader.key_bytes(ranges).await.map_err(unreadable)?);
@@ -200,8 +200,8 @@ impl DiskAdmission {
         Ok((if adds { Growth::Adds } else { Growth::Frees }, most as u64 + self.copied_bytes(copies)))
     }
 
-    /// Estimates the most bytes that puts with `ignore_value` write, if there are `copies` of them. Each such put writes a copy
-    /// of its key's existing value.
+    /// Returns an upper estimate of the bytes written by `copies` puts with `ignore_value`. Each such put writes a copy of its
+    /// key's existing value.
     fn copied_bytes(&self, copies: usize) -> u64 {
         copies.saturating_mul(self.replica.limits.request_max_bytes).min(COPY_CEILING_BYTES) as u64
     }
@@ -217,7 +217,8 @@ fn deleted(ops: &[RequestOp]) -> Vec<KeyRange> {
     ops.iter().flat_map(by).collect()
 }
 
-/// How many puts with `ignore_value` may copy an existing value.
+/// Counts the puts in `ops` that have `ignore_value` set, and so copy an existing value. For a nested transaction, it counts the
+/// branch with more such puts.
 fn copies(ops: &[RequestOp]) -> usize {
     let by = |op: &RequestOp| match &op.request {
         Some(OneOf::RequestPut(put)) => put.ignore_value.into(),

@@ -1,14 +1,15 @@
-//! Tracks the time of leases on the leader, renews them, and revokes those that have expired.
+//! Tracks the expiry of leases on the leader, renews them, and revokes those that have expired.
 //!
-//! A renewed lease's time counts from a moment at which a majority still followed the leader. A later leader restarts the timer
-//! of every lease that may have been renewed (`store/apply/lease_clock.rs`). So no leader revokes a lease before the time that
-//! an earlier leader granted is over.
+//! No leader revokes a lease before the time that an earlier leader granted is over. Two rules ensure this. A renewed lease's
+//! time to live counts from a moment at which a majority still followed the leader. And a new leader restarts the timer of every
+//! lease that may have been renewed (`store/apply/lease_clock.rs`).
 //!
 //! # Invariants
-//! - A lease is revoked only in the term in which it was found expired: another leader may have renewed it since.
-//! - The revocation never ends a later lease with the same ID (`leader/grants.rs`).
-//! - The renewal of an idle lease (one that the log does not show as granted or renewed in this term) is acknowledged only once
-//!   the renewal is committed.
+//!
+//! - A lease is revoked only in the term in which it was found expired. In a later term, another leader may have renewed it.
+//! - A revocation never ends a newer lease with the same ID (`leader/grants.rs`).
+//! - A lease is called idle if the log shows no grant or renewal of it in this term. The renewal of an idle lease is
+//!   acknowledged only after that renewal is committed.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -57,7 +58,7 @@ impl LeaseKeeper {
         Self { replica: leader.replica.clone(), leader, leadership, term: Mutex::default() }
     }
 
-    /// Revokes leases that expire while this node leads. Runs until it is dropped.
+    /// Revokes expired leases whenever this node leads. Runs until this future is dropped.
     pub fn expire(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let mut ticks = aspen_raft::ticks::every(Duration::from_millis(EXPIRY_CHECK_INTERVAL_MS));
@@ -77,8 +78,8 @@ impl LeaseKeeper {
         })
     }
 
-    /// The last applied entry, if this node leads and has applied all that earlier leaders committed. The
-    /// first such call in a term restarts the leases' timers.
+    /// Returns the last applied log ID, if this node leads and has applied every entry that earlier leaders committed. The first
+    /// successful call in each term also restarts the leases' expiry timers.
     fn last_applied_as_leader(&self) -> Option<LogId> {
         let (applied, term) = observe::with_metrics(&self.replica.raft, |metrics| {
             let applied = metrics.last_applied?;
@@ -102,7 +103,8 @@ impl LeaseKeeper {
         let renewed_at = Instant::now();
         let clock = self.replica.reader.leases();
         let renew = |id: &i64| clock.renew(*id, renewed_at).map_or(0, |ttl| ttl.as_secs());
-        // Renew at once, so that no lease expires while the batch waits below, for example to log another lease's renewal.
+        // Renew all leases now, so that none of them expires during the waits below. One such wait is for writing another
+        // lease's renewal to the log.
         ids.iter().for_each(|id| _ = renew(id));
         let last_applied = match self.confirm_for(ids, asker).await {
             Ok(last_applied) => last_applied,
@@ -117,7 +119,7 @@ impl LeaseKeeper {
                 return Attempt::NotDelivered(reason);
             }
         }
-        // The reply is computed after the last wait, because a lease may have been revoked meanwhile.
+        // Compute the reply only after the last wait, because a lease may have been revoked during that wait.
         Attempt::Done(Ok(ForwardReply::LeasesRenewed(ids.iter().map(renew).collect())))
     }
 
@@ -128,8 +130,8 @@ impl LeaseKeeper {
         }
     }
 
-    /// Waits until a majority has confirmed that this node leads, and until this node has applied every acknowledged grant of
-    /// the leases `ids`. Returns the last applied entry.
+    /// Confirms with a majority that this node leads. Then waits until this node has applied the grant of each lease in `ids`,
+    /// if that grant was acknowledged to a client. Returns the last applied log ID.
     async fn confirm_for(
         &self,
         ids: &[i64],
@@ -148,7 +150,8 @@ impl LeaseKeeper {
             error => Attempt::NotDelivered(error.to_string()),
         })?;
         let Replica { reader, timings, .. } = &*self.replica;
-        // A follower may have acknowledged a grant that this node has not applied yet.
+        // If a lease is unknown here, apply the log up to the read index first. A follower may already have acknowledged the
+        // lease's grant to its client before this node applied it.
         if ids.iter().any(|id| reader.leases().time_of(*id).is_none()) {
             let bound = Duration::from_millis(timings.election_timeout_max_ms);
             let applied = tokio::time::timeout(bound, reader.applied(read_index)).await;
@@ -190,8 +193,9 @@ impl LeaseKeeper {
         Ok((proposal, room.map_err(|refused| format!("{refused:?}"))?))
     }
 
-    /// Hands a proposal to Raft, which logs it only if this node still leads in the term of the entry `of_leader`. Proposals made
-    /// after this call returns follow it in the log. The returned future waits until it is applied.
+    /// Submits a proposal to Raft, and returns a future that waits until the proposal is applied. Raft logs it only if this node
+    /// still leads in the term of the log ID `of_leader`. Any proposal submitted after this call returns is logged after this
+    /// one.
     async fn propose_in_term(
         &self,
         (proposal, room): (Proposal, ReservedSpace),

@@ -1,12 +1,13 @@
-//! Hands the leader's writes to Raft in batches.
+//! Submits the leader's writes to Raft in batches.
 //!
-//! A batch costs each member a message, a sync and a dozen wake-ups, whatever its size. Writes that arrive while a batch is in
-//! flight therefore go together in the next one. A write that finds the leader idle does not wait.
+//! Whatever its size, a batch costs each member a message, an fsync and a dozen wake-ups. So writes that arrive while a batch is
+//! in flight are collected into the next batch. If no batch is in flight, a write is submitted at once.
 //!
 //! # Invariants
-//! A queued write stays in memory even if its caller has gone. Two limits bound that memory: one on the bytes of the queued
-//! writes that are not in the log yet, and one on the number of log entries that are not applied yet. A write beyond these
-//! limits waits in its caller's task, and is dropped if the caller gives up.
+//!
+//! A queued write stays in memory even if its caller gives up. Two limits bound that memory: the bytes of queued writes that are
+//! not in the log yet, and the number of unapplied log entries. A write beyond these limits waits in its caller's task, and is
+//! dropped if the caller gives up.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +33,7 @@ const BATCH_MAX_COUNT: usize = 1_024;
 /// several batches are in flight at once.
 const PREVIOUS_BATCH_WAIT_MS: u64 = 4;
 
-/// Pause between two checks whether the backlog of entries has shrunk, or this node has lost the leadership.
+/// How often `await_room` checks whether the backlog of unapplied entries has shrunk, or this node has lost the leadership.
 const BACKLOG_CHECK_INTERVAL_MS: u64 = 10;
 
 const _: () =
@@ -51,7 +52,7 @@ pub(super) struct Proposals {
 }
 
 impl Proposals {
-    /// Starts the task that empties the queue. The task ends when this is dropped.
+    /// Creates the queue, and spawns the task that submits its writes to Raft. The task ends when the returned `Proposals` is dropped.
     pub(super) fn start(
         raft: RaftHandle,
         reader: StateReader,
@@ -81,8 +82,8 @@ impl Proposals {
         Some(())
     }
 
-    /// Proposes a write and returns Raft's answer, or `None` if Raft has stopped without answering. The guard `grant`, which
-    /// delays the revocation of expired leases, is held until then.
+    /// Proposes a write and returns Raft's answer, or `None` if Raft has stopped without answering. `grant` is a lock guard that
+    /// holds back the revocation of expired leases. It is kept until Raft answers.
     pub(super) async fn write(
         &self,
         proposal: Proposal,
@@ -91,7 +92,8 @@ impl Proposals {
         let (responder, completed) = ProgressResponder::complete_only();
         self.enqueue(proposal, responder).await?;
         let Some(grant) = grant else { return completed.await.ok() };
-        // A separate task holds the guard, because the entry stays in the log if the caller stops waiting.
+        // Move `grant` into a separate task, so that it is held until Raft answers even if the caller stops waiting. The entry
+        // stays in the log in that case.
         let answer = tokio::spawn(async move {
             let _grant = grant;
             completed.await.ok()
@@ -113,8 +115,8 @@ async fn run(
     // The expected log index of the last proposal. It is exact if Raft has logged every proposal and no other entries.
     let mut proposed_index = 0;
     while queue.recv_many(&mut batch, BATCH_MAX_COUNT).await > 0 {
-        // Followers usually learn of a commit from the next append. After an idle period none is likely to come soon, so notify
-        // the followers of this commit, for their watches.
+        // Followers usually learn of a commit from the next append. After an idle period, another append is unlikely to follow
+        // soon. So send a separate commit notification, to keep watches on the followers from being delayed.
         if idle_since.elapsed() > commit_notify::NOTIFICATION_DELAY {
             notifier.expect_reader();
         }
@@ -144,9 +146,9 @@ async fn run(
     }
 }
 
-/// Waits until all earlier proposals are in the log, and fewer than `max_count` log entries are unapplied. A node that no longer
-/// leads does not wait for entries to be applied, because Raft refuses its proposals anyway. Returns the log's last index, or
-/// `None` if Raft has stopped.
+/// Applies backpressure: waits until all earlier proposals are in the log, and fewer than `max_count` log entries are unapplied.
+/// If this node no longer leads, the second condition is skipped, because Raft refuses its proposals anyway. Returns the log's
+/// last index, or `None` if Raft has stopped.
 async fn await_room(raft: &RaftHandle, reader: &StateReader, max_count: u64) -> Option<u64> {
     loop {
         // Raft handles its messages in order, and handles none while its log's queue is full. So this query is answered only

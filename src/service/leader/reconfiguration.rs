@@ -1,4 +1,4 @@
-//! The leader's side of the membership: it serves the calls that change members, tickets or the leader.
+//! Serves, on the leader, the calls that change the members, the join tickets or the leader.
 
 mod addresses;
 pub(crate) mod applications;
@@ -47,7 +47,7 @@ impl Reconfiguration {
         Self { admissions, changes, applications: Applications::default(), transfer }
     }
 
-    /// Writes the members' new addresses to the membership while this node leads. Runs until it is dropped.
+    /// Writes the members' changed addresses to the Raft membership whenever this node leads. Runs until this future is dropped.
     pub fn record_addresses(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             addresses::keep_up_to_date(&self.changes).await;
@@ -98,8 +98,9 @@ impl Reconfiguration {
         }
     }
 
-    /// Checks that the new voters have caught up, and ensures that the members to remove cannot rejoin with their keys alone.
-    /// Only an operator's changes need this, not the reconciler's.
+    /// Prepares a membership change that an operator has requested. It checks that the new voters have caught up. It also
+    /// revokes any permission for the members being removed to rejoin with only their keys. The reconciler's automatic changes
+    /// skip these steps.
     async fn prepare(&self, change: &MembershipChange) -> Result<(), ClusterError> {
         promotion::ensure_caught_up(&self.admissions, change).await?;
         self.admissions.bar(&change.remove).await

@@ -1,8 +1,10 @@
-//! Puts the leader's time into the log, so that revisions have times (`store/mvcc/times.rs`).
+//! Adds the leader's clock time to log entries, so that each revision has a time (`store/mvcc/times.rs`).
 //!
 //! # Invariants
-//! From cluster version 4 on, every proposal carries a timestamp of the current second, until a proposal with that timestamp has
-//! been applied. So if a proposal is lost, later ones are not dated with an old time. An idle cluster writes no timestamps.
+//!
+//! From cluster version 4 on, every proposal is stamped with the current second, until one proposal with that stamp has been
+//! applied. So even if a stamped proposal is lost, later proposals do not inherit an old time. An idle cluster writes no
+//! timestamps.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -14,8 +16,8 @@ use aspen_store::state::StateReader;
 use aspen_store::types::Proposal;
 use prost::Message;
 
-/// The largest proposal that is copied in order to append a timestamp. A larger one is left unchanged, also because the
-/// timestamp might push it over the size limit of a log entry.
+/// The largest proposal that gets a timestamp appended, which requires copying it. A larger proposal is left unchanged, to avoid
+/// the copy and because the timestamp might push it over the size limit of a log entry.
 const COPIED_MAX_BYTES: usize = 64 * 1024;
 
 /// The last timestamp that this node has proposed and seen applied: a whole second, in milliseconds since
@@ -24,9 +26,11 @@ const COPIED_MAX_BYTES: usize = 64 * 1024;
 pub(crate) struct Timestamps(AtomicU64);
 
 impl Timestamps {
-    /// The timestamp to add to a proposal, or `None` if the current second is logged already or the cluster version is below 4.
-    /// From version 5 on the timestamp comes with a random salt, so that a leader whose disk was rolled back cannot write an
-    /// entry identical to one that it has lost.
+    /// Returns the timestamp to add to a proposal. Returns `None` if the current second is already in the log, or the cluster
+    /// version is below 4.
+    ///
+    /// From version 5 on, the timestamp comes with a random salt. The salt keeps a leader whose disk was rolled back from
+    /// writing an entry that is identical to one it has lost.
     pub(crate) fn due(&self, reader: &StateReader) -> Option<Trailer> {
         let proposed_at_ms = whole_second_ms(reader.clock().now_ms());
         if proposed_at_ms == self.0.load(Ordering::Acquire) {
@@ -42,8 +46,9 @@ impl Timestamps {
     }
 }
 
-/// Adds a timestamp to a proposal that has none. A proposal larger than `COPIED_MAX_BYTES` stays unchanged. For it, this returns
-/// a no-op that carries the timestamp, which the caller must propose first.
+/// Appends the timestamp `time` to a proposal that has none, and returns `None`. A proposal larger than `COPIED_MAX_BYTES` is
+/// left unchanged instead. In that case the function returns a no-op proposal with the timestamp, which the caller must propose
+/// first.
 pub(super) fn stamp(proposal: &mut Proposal, time: Trailer) -> Option<Proposal> {
     let time = time.encode_to_vec();
     // Appending the encoded timestamp sets its fields in the request, because protobuf decodes concatenated messages as one

@@ -1,10 +1,12 @@
 //! Transfers the leadership: on request, before the leader is removed, or before it stops.
 //!
 //! # Invariants
-//! The leadership is transferred only to a responsive voter. If this node chooses the voter, it prefers one
-//! that it can connect to within `HANDOVER_GREETING_TIMEOUT_MS`. The caller waits no longer than
-//! [`RaftTimings::quorum_lost_after_ms`](aspen_raft::consensus::timings::RaftTimings), or than `ELECTION_WAIT` if
-//! that is longer and the node is not stopping.
+//!
+//! - The leadership is transferred only to a responsive voter. If this node chooses the voter, it prefers one that it can
+//!   connect to within `HANDOVER_GREETING_TIMEOUT_MS`.
+//! - The caller waits for a new leader no longer than
+//!   [`RaftTimings::quorum_lost_after_ms`](aspen_raft::consensus::timings::RaftTimings). If the node is not stopping, that limit
+//!   is raised to at least `ELECTION_WAIT`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,7 +23,8 @@ use crate::replica::Replica;
 /// first, because writes wait meanwhile.
 const HANDOVER_GREETING_TIMEOUT_MS: u64 = 100;
 
-/// How long a transfer waits for a new leader to be elected. It takes four fsyncs until this node knows the winner.
+/// How long a leadership transfer waits for a new leader to be elected. It must allow for slow disks, because four fsyncs pass
+/// before this node learns the winner.
 const ELECTION_WAIT: Duration = Duration::from_secs(10);
 
 /// Transfers this node's leadership.
@@ -110,8 +113,8 @@ impl LeaderTransfer {
         })
     }
 
-    /// Chooses the voter that should lead next. If the other voters with healthy disks are a majority, it is one of them.
-    /// Otherwise it is the responsive voter with the longest log.
+    /// Chooses the voter that should lead next. If the other voters with healthy disks form a majority, it picks one of them.
+    /// Otherwise it picks the responsive voter with the longest log.
     fn best_successor(&self) -> Option<NodeId> {
         let answering = || {
             let metrics = observe::metrics(&self.replica.raft);
@@ -141,11 +144,11 @@ impl LeaderTransfer {
         self.replica.disk_reports.unhealthy(Instant::now()).into_keys().collect()
     }
 
-    /// Chooses a successor that this node can connect to in time: `best` if possible, otherwise the next best voter outside
-    /// `unfit`. If no voter accepts a connection, it returns `best`.
+    /// Chooses the next leader among the voters that this node can connect to in time. It tries `best` first, and then the next
+    /// best voters that are not in `unfit`. If no voter accepts a connection, it returns `best`.
     ///
-    /// The check is needed because a leadership transfer cannot be withdrawn, and a voter that has just come back may already
-    /// receive log entries while it cannot yet receive the request to lead.
+    /// The connection is checked because a leadership transfer cannot be withdrawn. A voter that has just come back may already
+    /// be receiving log entries, but still be unable to receive the transfer request.
     pub(crate) async fn reachable_successor(&self, best: NodeId, unfit: BTreeSet<NodeId>) -> NodeId {
         let bound = Duration::from_millis(HANDOVER_GREETING_TIMEOUT_MS);
         let mut passed_over = unfit;

@@ -1,11 +1,12 @@
-//! Shares the leader's view with all members: when a majority last confirmed the leader, and how far each member has replicated
-//! the log. From the view, a member knows how old its own state may be.
+//! Shares the leader's view with all members. The view says when a majority last confirmed the leader, and how far each member
+//! has replicated the log. A member uses it to tell how stale its own state may be.
 //!
-//! A follower that polls the leader for the view counts the age of its state from the moment before it asked. So a delayed
-//! answer makes the state look older, and never younger. Heartbeats carry the same view (`consensus/carried_view.rs`).
+//! A follower can poll the leader for the view. It then counts the age of its state from just before it sent the poll. So a
+//! delayed answer makes the state look older, and never younger. Heartbeats carry the same view (`consensus/carried_view.rs`).
 //!
 //! # Invariants
-//! One poll is in flight at a time, and after each there is a pause of at least about one heartbeat interval (`poll_pace.rs`).
+//!
+//! Only one poll is in flight at a time. Each poll is followed by a pause of about one heartbeat interval or more (`poll_pace.rs`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,11 +23,12 @@ use openraft::{RaftState, ServerState};
 use crate::millis;
 use crate::replica::Replica;
 
-/// The least time between two updates of the leader's record of how recent its own state is. Each update queries Raft, so this
-/// keeps most stale reads on the leader from doing so.
+/// The minimum interval at which stale reads on the leader update its record of how fresh its own state is. Each update queries
+/// Raft, so this interval spares most stale reads that query.
 const OWN_CONFIRMATION_INTERVAL_MS: u64 = 5;
 
-/// Time that a stale read on the leader waits for the commit index. Raft does not answer while it waits for a disk.
+/// How long a stale read on the leader waits for Raft to report the commit index. The timeout is needed because Raft does not
+/// answer while it waits for a disk.
 const OWN_CONFIRMATION_TIMEOUT_MS: u64 = 50;
 
 /// Provides the leader's view: when a majority last confirmed it, and how far each member has replicated the log. A follower uses
@@ -41,7 +43,8 @@ impl LeaderViews {
         Self { replica, stale_read_count: AtomicU64::new(0) }
     }
 
-    /// Counts a stale read. Such reads report the state's age, so a follower keeps polling the leader while they arrive.
+    /// Counts a stale read. A follower keeps polling the leader while this count grows, because stale reads must report how old
+    /// the follower's state is.
     pub(crate) fn note_stale_read(&self) {
         self.stale_read_count.fetch_add(1, Ordering::Relaxed);
     }
@@ -50,7 +53,8 @@ impl LeaderViews {
         self.stale_read_count.load(Ordering::Relaxed)
     }
 
-    /// Returns this leader's view, for a follower that polls.
+    /// Answers a follower's poll with this leader's view: when a majority last confirmed it, and how far each member has
+    /// replicated the log.
     pub(crate) async fn leader_view(&self) -> Result<LeaderView, KvError> {
         let unconfirmed = || KvError::NoQuorum {
             waited_ms: 0,
@@ -69,8 +73,8 @@ impl LeaderViews {
         replica.consensus.fresh_at(replica.reader.applied_index())
     }
 
-    /// A member's replication progress, from this node's metrics if it leads, and otherwise from the leader's
-    /// last view.
+    /// Returns a member's replication progress. A leader takes it from its own Raft metrics. A follower takes it from the
+    /// leader's last report, and returns empty fields if that report is missing or too old.
     pub(crate) fn progress_of(&self, metrics: &Metrics, node_id: NodeId) -> MemberProgress {
         if metrics.state == ServerState::Leader {
             return progress(metrics, node_id);
@@ -104,8 +108,8 @@ impl LeaderViews {
     }
 }
 
-/// Records this leader's last confirmation by a majority and the members' progress, for its stale reads and its next heartbeats. It
-/// only queues that work in Raft's task, and does not wait for the result.
+/// Refreshes this leader's record of when a majority last confirmed it, and of the members' progress. Stale reads and the next
+/// heartbeats use that record. The update is queued in Raft's task, and this function does not wait for it to run.
 pub(crate) async fn renew(replica: &Replica) {
     let Some((vote, confirmed_at)) = confirmation(replica) else { return };
     let taken_at = Instant::now();
@@ -118,11 +122,12 @@ pub(crate) async fn renew(replica: &Replica) {
             consensus.offer(OwnView { vote, taken_at, confirmed_at, visible_index, members });
         }
     });
-    // If Raft has stopped, its actor reports that.
+    // Ignore an error. It means that Raft has stopped, which the Raft actor reports.
     queued.await.ok();
 }
 
-/// If this node leads: its vote, and the last moment at which a majority followed it.
+/// Returns this leader's vote, and the last time that a majority confirmed its leadership. Returns `None` if this node does not
+/// lead, has not been confirmed, or has not applied an entry of its own term yet.
 fn confirmation(replica: &Replica) -> Option<(Vote, Instant)> {
     let (confirmed_at, vote) = observe::with_metrics(&replica.raft, |metrics| {
         // Once an entry of this leader is applied, so are all entries that earlier leaders committed.
@@ -140,9 +145,11 @@ fn confirmation(replica: &Replica) -> Option<(Vote, Instant)> {
     Some((vote, confirmed_at))
 }
 
-/// The highest log index that any member may have applied while this node leads with `vote`, or `None` if this node's vote has
-/// changed. It can exceed the leader's own applied index: a follower may apply an entry and answer its clients before the leader
-/// applies it, and before Raft's metrics show it as committed.
+/// Returns the highest log index that any member may have applied while this node leads with `vote`. Returns `None` if this
+/// node's vote has changed.
+///
+/// The result can exceed the leader's own applied index. A follower may apply an entry and answer its clients before the leader
+/// applies that entry, and even before Raft's metrics show it as committed.
 fn visible_index(state: &RaftState<TypeConfig>, consensus: &ConsensusState, vote: Vote) -> Option<u64> {
     let committed = state.local_committed().filter(|_| *state.vote_ref() == vote)?;
     Some(committed.index).max(consensus.announced.index_under(vote.leader_id()))

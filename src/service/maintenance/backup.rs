@@ -1,9 +1,10 @@
-//! Streams backups of this node's state. A backup has every write that was acknowledged before it was
-//! requested.
+//! Streams backups of this node's state. A backup contains every write that was acknowledged before the backup was requested.
 //!
 //! # Invariants
-//! A node makes `BACKUPS_MAX_COUNT` backups at a time. It refuses or ends one that its disk has no space for,
-//! and ends one whose receiver takes longer than [`limits::BACKUP_PIECE_TIMEOUT_MS`] to read a chunk.
+//!
+//! - A node makes at most `BACKUPS_MAX_COUNT` backups at a time.
+//! - A backup is refused or aborted if the disk has no space for it.
+//! - A backup is aborted if its receiver takes longer than [`limits::BACKUP_PIECE_TIMEOUT_MS`] to read a chunk.
 
 use std::io;
 use std::sync::Arc;
@@ -26,11 +27,11 @@ use crate::replica::Replica;
 use crate::routing::replicated_state::ReplicatedState;
 use crate::{deadline, left};
 
-/// Backups that one node makes at a time. Each reads all of the state, and takes as much disk space.
+/// The most backups that a node makes at a time. Each backup reads the whole state, and needs as much disk space as the state.
 const BACKUPS_MAX_COUNT: usize = 1;
 
-/// The size of a backup is not estimated beforehand if the free disk space is at least this many times the size of the state's
-/// file. The factor allows for backups in etcd's snapshot format, whose values are not compressed. A backup that turns out even
+/// A backup skips its initial size estimate if the free disk space is at least this many times the size of the state file. The
+/// factor leaves room for backups in etcd's snapshot format, whose values are not compressed. A backup that turns out even
 /// larger fails before it fills the disk.
 const UNMEASURED_SPACE_FACTOR: u64 = 8;
 
@@ -39,9 +40,9 @@ pub(crate) struct Backups {
     replica: Arc<Replica>,
     state: Arc<ReplicatedState>,
     running: Arc<Semaphore>,
-    /// Whether the last backup failed after its streaming had begun. If so, the size of the next backup is always estimated
-    /// first, so that it can be refused before it begins. A client that ignores HTTP trailers sees only such an early refusal as
-    /// an error.
+    /// Whether the last backup failed in mid-stream. If so, the next backup's size is always estimated first, so that a lack of
+    /// space is reported before streaming begins. That matters to clients that ignore HTTP trailers, because they cannot see an
+    /// error in mid-stream.
     has_failed: Arc<AtomicBool>,
 }
 
@@ -82,8 +83,8 @@ impl Backups {
         self.replica.read_in_time(until, self.replica.reader.catalog(known)).await?.map_err(crate::unreadable)
     }
 
-    /// Starts a backup with `write` once the state has all acknowledged writes. It refuses if another backup is running, or the
-    /// disk lacks space for the backup, whose size `measure` computes.
+    /// Waits until the state has all acknowledged writes, and then starts a backup by awaiting `write`. Fails if another backup
+    /// is running, or if the disk lacks space. `measure` computes the backup's size for that check.
     async fn run(
         &self,
         measure: impl FnOnce(&StateReader) -> io::Result<u64> + Send + 'static,
@@ -116,8 +117,8 @@ impl Backups {
         let space = self.replica.disk.space().clone();
         let has_failed = self.has_failed.load(Ordering::Relaxed);
         let checked = runtime::blocking(move || {
-            // The scan that measures the backup keeps the backup's permit, because the scan may outlive its request. A retried
-            // request must not start another scan meanwhile.
+            // This blocking task holds the backup's permit, because its scan of the state may outlive the request. The permit
+            // keeps a retried request from starting a second scan meanwhile.
             let _permit = permit;
             let file_bytes = reader.file_bytes()?;
             if !has_failed && space.fits_now(file_bytes.saturating_mul(UNMEASURED_SPACE_FACTOR)).is_ok() {

@@ -1,5 +1,5 @@
-//! Limits the history of revisions. The leader compacts old revisions, and purges (deletes) compacted
-//! history, including what clients have compacted.
+//! Limits how much revision history is kept. The leader compacts old revisions. It also purges (deletes) the compacted history,
+//! including history that clients have compacted.
 
 mod retention;
 
@@ -16,29 +16,30 @@ use self::retention::{Extent, Retention, over_count};
 use crate::routing::replicated_state::ReplicatedState;
 use crate::{deadline, unreadable};
 
-/// The longest time that a compaction request waits for the compacted history to be deleted. The leader deletes the rest in the
-/// background.
+/// The longest time that a compaction request waits for the compacted history to be deleted. If time runs out, the leader
+/// deletes the remaining history in the background.
 pub const COMPACT_WAIT_MS: u64 = 20_000;
 
 const _: () = assert!(COMPACT_WAIT_MS + limits::REQUEST_TIMEOUT_MS < limits::HTTP_REQUEST_TIMEOUT_MS);
 
-/// Age below which history is kept by default. Kubernetes compacts every 5 minutes, and expects up to 10 minutes of history.
+/// By default, automatic compaction keeps all history that is younger than this. That covers Kubernetes, which compacts every 5
+/// minutes and expects up to 10 minutes of history.
 pub const HISTORY_MIN_AGE_S: u64 = 15 * 60;
 
 const CHECK_INTERVAL_MS: u64 = 1_000;
 
-/// How many purge steps (log entries that delete compacted history) are in flight at once while many small rows remain. With
-/// only one step per round trip, a cluster across distant sites would delete just 10,000 rows a second. This many steps delay
-/// other writes by some tens of milliseconds.
+/// How many purge steps (log entries that delete compacted history) are proposed concurrently while many small rows remain to be
+/// deleted. With one step per round trip, a cluster across distant sites would delete only 10,000 rows a second. The cost is
+/// that other writes are delayed by some tens of milliseconds.
 const PURGE_IN_FLIGHT_COUNT: usize = 8;
 
-/// Purge steps are proposed concurrently only while at least about this many are still needed. It is twice the number in flight,
-/// because a second node may be purging at the same time. Surplus steps are avoided because each would scan the compacted
-/// revision's changes again.
+/// Purge steps (log entries that delete compacted history) are proposed concurrently only while about this many or more are
+/// still needed. This avoids surplus steps, each of which would scan the compacted revision's changes again. The value is twice
+/// `PURGE_IN_FLIGHT_COUNT`, because a second node may be purging at the same time.
 const PURGE_BACKLOG_STEPS: usize = 2 * PURGE_IN_FLIGHT_COUNT;
 
-/// Compacts whenever the history has over 10% more revisions than `keep_revisions`, whatever their age and size. Runs until it
-/// is dropped.
+/// Compacts the history down to `keep_revisions` revisions whenever it exceeds that number by more than 10%, regardless of age
+/// and size. Acts only while this node leads. Runs until this future is dropped.
 pub fn keep_bounded(state: Arc<ReplicatedState>, keep_revisions: u64) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut checks = Checks::new(&state);
@@ -51,8 +52,8 @@ pub fn keep_bounded(state: Arc<ReplicatedState>, keep_revisions: u64) -> BoxFutu
     })
 }
 
-/// Compacts by age. History younger than `min_age` is kept unless a disk needs the space. Older history is limited in revisions
-/// and in bytes. Runs until it is dropped.
+/// Compacts the history by age, while this node leads. History younger than `min_age` is kept unless a disk needs the space.
+/// Older history is compacted when it exceeds a limit on revisions or on bytes. Runs until this future is dropped.
 pub fn keep_recent(state: Arc<ReplicatedState>, min_age: Duration) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut checks = Checks::new(&state);
@@ -144,7 +145,7 @@ impl<'s> Checks<'s> {
     }
 }
 
-/// Proposes purge steps until all compacted history is deleted.
+/// Deletes all compacted history, by proposing `HistoryPurge` entries until none is left. Each entry deletes a part of it.
 pub(crate) async fn purge_history(state: &ReplicatedState) -> Result<(), KvError> {
     loop {
         for _ in 0..PURGE_BACKLOG_STEPS {
@@ -163,7 +164,7 @@ pub(crate) async fn purge_history(state: &ReplicatedState) -> Result<(), KvError
     }
 }
 
-/// Proposes one purge step, and returns whether more compacted history remains.
+/// Proposes one log entry that deletes a part of the compacted history. Returns whether more compacted history remains.
 async fn purge_step(state: &ReplicatedState) -> Result<bool, KvError> {
     let reply = state.run(Request::new(HistoryPurge {}), deadline()).await?;
     Ok(matches!(reply.outcome, Some(Outcome::HistoryPurge(HistoryPurgeReply { more: true }))))

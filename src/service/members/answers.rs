@@ -15,7 +15,8 @@ use futures::future::BoxFuture;
 use super::facts::has_log;
 use crate::Services;
 
-/// What this node knows about the bootstrap of its cluster. `founders` are the initial members, if this node is one of them.
+/// Returns what this node knows about the bootstrap of its cluster. `founders` lists the cluster's initial members if this node
+/// is one of them, and is `None` otherwise.
 pub async fn bootstrap_view(
     raft: &RaftHandle,
     metadata: &Metadata,
@@ -30,9 +31,10 @@ pub async fn bootstrap_view(
     }
 }
 
-/// Agrees durably to a bootstrap that the node `caller` proposes.
+/// Agrees to the bootstrap `founding` that the node `caller` proposes, and stores that agreement on disk.
 ///
 /// # Errors
+///
 /// The reason why this node refuses, or could not store its agreement.
 pub async fn agree(
     own: &BootstrapView,
@@ -46,7 +48,7 @@ pub async fn agree(
     agreed.map_err(|error| BootstrapRefusal::NotNoted(error.to_string()))
 }
 
-/// What the transport knows about a machine that calls.
+/// What the transport knows about a machine that has sent this node a request.
 #[derive(Clone, Copy, Debug)]
 pub struct Machine {
     /// The public key with which the machine has authenticated.
@@ -73,8 +75,8 @@ pub fn cluster(services: &Services, metadata: &Metadata, caller: Machine) -> Ans
     Answer::Cluster { cluster_id, has_leader: replica.has_leader(), knows_caller }
 }
 
-/// Answers a machine's request for a new node ID in the cluster `given`. If the machine is admitted, the transport adds the list
-/// of members to the answer.
+/// Answers a machine's request for a new node ID. `given` is the ID of the cluster that the machine wants to join. The returned
+/// answer has an empty member list, which the transport fills in if the machine is admitted.
 pub fn application<'a>(
     services: &'a Services,
     metadata: &'a Metadata,

@@ -12,11 +12,12 @@ use aspen_store::metadata::Metadata;
 
 use crate::replica::Replica;
 
-/// The code of the finding (a problem that `aspen doctor` shows) that says why this node takes no part in its cluster. It is
-/// also the source name under which that finding is stored.
+/// The code of the finding (a problem that `aspen doctor` shows) that explains why this node is still waiting to join its
+/// cluster. The same string is the key under which the node stores that finding.
 pub const WAITS_TO_JOIN: &str = "waits_to_join";
 
-/// Time without a leader after which a node asks whether it is still a member. An election takes less.
+/// After this long without hearing a leader, a node asks the cluster whether it is still a member. The time is longer than an
+/// election takes.
 const NO_LEADER_AFTER: Duration = Duration::from_secs(3);
 
 /// Builds a running node's request for a new node ID, or returns `None` if the node has no reason to ask. `fresh` is the random
@@ -29,8 +30,9 @@ pub async fn application(
 ) -> Option<Application> {
     let is_refused = replica.peers.refusal().is_some();
     let unheard = replica.consensus.last_heard().unwrap_or(replica.started_at.elapsed());
-    // After a quick restart, another member may still receive messages from this node's previous process, and conclude that this
-    // node is a second copy. Such a refusal does not prove that this node's disk was rolled back.
+    // Check whether this node is merely suspected of being a copy. After a quick restart, another member may still receive
+    // messages from this node's previous process, and so refuse the new process as a second copy. Such a refusal does not prove
+    // that this node's disk was rolled back.
     let may_be_copy = replica.peers.guard().is_some_and(|guard| guard.is_taken_for_copy());
     if replica.is_replaced() || !is_refused && replica.has_leader() {
         return None;
@@ -66,8 +68,8 @@ pub async fn application(
 
 /// Shows the leader's decision on this node's request for a new ID in the node's status, report and log.
 pub fn note(replica: &Replica, decision: &Decision) {
-    // Only a node with a Raft log considers itself removed. A node without a log has merely taken its ID from its settings, so
-    // the removal concerned an earlier member with that ID.
+    // Only a node with a Raft log considers itself removed. A node without a log has only taken its ID from its settings, so the
+    // removed member was an earlier holder of that ID.
     let has_log = observe::with_metrics(&replica.raft, observe::is_initialized);
     let is_removed = matches!(decision, Decision::Barred(_) | Decision::NotDeclared(Some(_)));
     replica.is_told_removed.store(has_log && is_removed, Ordering::Release);

@@ -1,7 +1,8 @@
-//! Refuses a request to demote a learner that the leader is about to promote. The request would otherwise succeed without any effect.
+//! Refuses a request to demote a learner that the leader is about to promote. Such a request would otherwise report success but
+//! have no effect.
 //!
-//! A demotion request lists only the voters that are to remain. If that list equals the present voters, the node to demote must
-//! be a learner, but the request does not say which learner.
+//! A demotion request lists only the voters that are to remain. If that list equals the current voters, the node to demote must
+//! be a learner, but the request does not say which one. So it is refused if any learner is about to be promoted.
 
 use aspen_membership::reconciler::view::Seen;
 use aspen_model::{ClusterError, MembershipChange};
@@ -26,8 +27,11 @@ pub(super) fn ensure_effective(replica: &Replica, change: &MembershipChange) -> 
     Ok(())
 }
 
-/// Whether any learner is due to become a voter. That is so if it joined in order to vote, if it replaces a voter, or if it lost
-/// its vote in an interrupted healing (the automatic move of a machine to a new node ID).
+/// Whether any learner is due to become a voter. A learner is due in three cases:
+///
+/// - it asked to become a voter when it joined;
+/// - it replaces a voter;
+/// - it lost its vote during an automatic move of its machine to a new node ID (a healing), and that move was interrupted.
 fn has_future_voter(replica: &Replica) -> Result<bool, StateError> {
     let members = observe::with_metrics(&replica.raft, |metrics| metrics.membership_config.clone());
     let votes = |id| members.voter_ids().any(|voter| voter == id);

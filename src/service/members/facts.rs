@@ -1,4 +1,4 @@
-//! Gathers the facts about this node from which the state machine in [`aspen_membership::entry`] decides how the node joins or
+//! Gathers facts about this node for the state machine in [`aspen_membership::entry`], which decides how the node joins or
 //! rejoins its cluster.
 
 use std::collections::BTreeMap;
@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use super::applicant::{WAITS_TO_JOIN, application};
 use crate::replica::Replica;
 
-/// Describes the data directory from its metadata, leaving out the secret.
+/// Builds a `Directory`, a summary of this node's data directory, from `metadata`. The node's secret is left out.
 pub fn directory(metadata: &Metadata) -> Directory {
     let roster = metadata.roster();
     Directory {
@@ -55,8 +55,8 @@ pub fn observation<'a>(
                 .former_ids()
                 .is_ok_and(|former| former.get(&settings.key) == Some(&metadata.node_id()))
         };
-        // The proofs that exclude a node from the cluster, such as proof of a rolled-back disk, are read from memory. They count
-        // even if writing them to disk has failed.
+        // Take the proofs from the guard's memory instead of from disk, so that they count even if saving them has failed. A
+        // proof is evidence that excludes a node from the cluster, such as evidence of a rolled-back disk.
         let proofs = replica.peers.guard().map(|guard| guard.proofs()).unwrap_or_default();
         Observation {
             directory: Directory { proofs, ..directory(metadata) },
@@ -82,7 +82,7 @@ pub(super) async fn has_log(raft: &RaftHandle) -> bool {
 }
 
 impl Replica {
-    /// Sets the join state that is appended to this node's status message.
+    /// Sets this node's current step in joining its cluster. The step is appended to the node's status message.
     pub fn show_entry_state(&self, state: State) {
         *self.entry.lock().expect("no code panics while it holds this lock") = state;
     }

@@ -1,9 +1,10 @@
-//! Marker files, which keep a data directory from getting a new node ID. A directory is marked if it has diverged (it holds
-//! committed writes that its cluster lacks), or is a copy of another node's directory.
+//! Marker files that stop a node from getting a new node ID for its data directory. A directory is marked if it has diverged (it
+//! holds committed writes that its cluster lacks), or is a copy of another node's directory.
 //!
-//! The files are needed because the evidence does not last. A leader can detect divergence only until it purges its log, and a
-//! copy only while the original runs. Each file holds the cluster ID, so it no longer applies after a recovery has created a new
-//! cluster.
+//! The files are needed because the evidence does not last. A leader can detect divergence only until it purges its log, and can
+//! detect a copy only while the original node runs.
+//!
+//! Each file holds the cluster ID. So a marker no longer applies after `aspen-node recover` has created a new cluster.
 
 use std::io;
 use std::path::Path;

@@ -1,7 +1,7 @@
-//! Serves nodes that join by host name. A member issues a ticket to a node that has proved that it knows the
+//! Serves nodes that join by host name. A member issues a join ticket to such a node once the node has proved that it knows the
 //! cluster secret.
 //!
-//! If another member had that name before, the reconciler replaces it with the new node.
+//! If another member had that host name before, the leader automatically replaces that member with the new node.
 
 use std::sync::Arc;
 
@@ -18,7 +18,8 @@ use futures::future::BoxFuture;
 use super::{RaftCluster, facts};
 use crate::Services;
 
-/// Lifetime of a ticket. The node redeems it at once, and retries for a minute.
+/// Lifetime of a join ticket that is issued to a node that joins by host name. It is ample: the node redeems the ticket at once,
+/// and retries for a minute.
 const TICKET_TTL_MS: u64 = 5 * 60 * 1_000;
 
 /// The user name under which the audit log records tickets for nodes that join by host name.
@@ -36,20 +37,22 @@ pub struct NameTickets {
 }
 
 impl NameTickets {
-    /// Returns this node's bootstrap status, for a caller that has found it by name.
+    /// Returns this node's bootstrap status to another node that has contacted it by host name.
     ///
     /// # Errors
-    /// The reason why this node refuses to answer, for example that a recovery has replaced its cluster.
+    ///
+    /// The reason why this node refuses to answer, for example that `aspen-node recover` has replaced its cluster.
     pub async fn affiliation(&self, settings: &Settings) -> Result<Affiliation, NameRefusal> {
         self.ensure_serving()?;
         let has_log = facts::has_log(&self.services.replica.raft).await;
         names::affiliation(settings, facts::directory(&self.metadata), has_log)
     }
 
-    /// Issues a join ticket, whose secret has this `hash`, to the node with this host name and `key`. `holders` are the public
-    /// keys that the joining node has found recorded for its host name at the members.
+    /// Issues a join ticket to the node with host name `name` and public key `key`. `hash` is the hash of the ticket's secret.
+    /// `holders` are the public keys that the members have on record for that host name, as collected by the joining node.
     ///
     /// # Errors
+    ///
     /// The reason why the node gets no ticket.
     pub fn issue<'a>(
         &'a self,
@@ -64,12 +67,13 @@ impl NameTickets {
                 return Err(NameRefusal::NotListed(name));
             }
             holders.extend(self.metadata.roster().keys.get(&name));
-            // List the tickets only because that is a linearizable read. It ensures that the membership and the removed keys
-            // below are current.
+            // The list of tickets is not used. The call is made because it is a linearizable read, which ensures that the
+            // membership and the removed keys read below are current.
             self.cluster.tickets().await?;
             let is_barred = self.is_barred(key).map_err(failed)?;
-            // Also look up the name's keys in the replicated state. If another machine has taken over the name, this node's own
-            // table of names and keys shows that only after its next poll.
+            // Also add the member keys that the replicated state records for this host name. This node's local table of names
+            // and keys may be outdated: if another machine has taken over the name, the table shows that only after the next
+            // poll.
             let is_recorded = |key: &PublicKey| {
                 let machine = self.services.replica.reader().machine(key).ok().flatten();
                 machine.is_some_and(|machine| machine.entry.as_ref() == Some(&name))
@@ -84,10 +88,11 @@ impl NameTickets {
         })
     }
 
-    /// Stores which public key belongs to each listed host name. `leads` are the keys that were found at those names. If a
-    /// name's stored key belongs to a member, it is not overwritten, unless members have swapped their names.
+    /// Updates this node's on-disk table that maps each host name in `settings` to a public key. `leads` are the keys that were
+    /// found at those host names. A stored key that belongs to a member is kept, unless members have swapped their names.
     ///
     /// # Errors
+    ///
     /// The metadata cannot be written.
     pub async fn record(&self, settings: &Settings, leads: Keys) -> Result<(), NameRefusal> {
         let members = self.cluster.status().members.into_iter().filter_map(|it| it.public_key);

@@ -1,13 +1,15 @@
-//! The reconciler: while this node leads, it brings the membership in line with the members' settings and the operators'
-//! requests (ADR 0056).
+//! The reconciler: while this node leads, it changes the membership to match the members' settings and the operators' requests
+//! (ADR 0056).
 //!
-//! It works in rounds. Each round reads a `View` of the cluster, and takes at most one step, such as a promotion. `next_step`
-//! and `verdict` decide from that view alone, so a new leader continues where the last one stopped. The Raft actor runs the
-//! rounds, and runs the reconciler's changes and the operators' changes one at a time.
+//! It works in rounds. Each round reads a `View` of the cluster, and takes at most one step, such as a promotion. The functions
+//! `next_step` and `verdict` decide from that view alone, so a new leader continues where the previous one stopped. The Raft
+//! actor runs the rounds. It also runs all membership changes one at a time, whether they come from the reconciler or from an
+//! operator.
 //!
 //! # Invariants
-//! - A view reflects all entries that earlier leaders committed, and its membership is committed.
-//! - If a member is removed because of the members' settings, those settings were reported in the same round.
+//!
+//! - A view includes all entries that earlier leaders committed, and its membership is committed.
+//! - A member is removed because of the members' settings only if the members reported those settings in the same round.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,23 +39,25 @@ mod observation;
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long the reconciler waits before it completes an unfinished membership change, because the request that began the change
-/// may still be running. The delay is a little less than `ROUND_INTERVAL`, so that it is over by the next round even if that
+/// may still be running. The delay is slightly less than `ROUND_INTERVAL`, so that it has expired by the next round even if that
 /// round begins early.
 const COMPLETION_DELAY: Duration = Duration::from_millis(450);
 
-/// Pause between two polls of the members while no step is due, and no member's responsiveness has changed.
+/// How often the reconciler polls the members while it is idle: no membership change is due, and no member has become responsive
+/// or unresponsive.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Pause after one of the reconciler's steps has failed. It lets the changes that operators have requested run meanwhile.
+/// Pause after one of the reconciler's membership changes has failed. It gives changes that operators have requested a chance to run.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 /// The name under which the reconciler files its findings for `aspen doctor`.
 const SOURCE: &str = "reconciler";
 
-/// Asks the members for their reports, and ends within a second.
+/// A callback that asks the members for their reports, and returns them by node ID. It must finish within a second.
 pub type Poll = Arc<dyn Fn() -> BoxFuture<'static, BTreeMap<NodeId, Report>> + Send + Sync>;
 
-/// Runs a reconciler until it is dropped. It needs no actor and polls no member, so it sees none of their reports.
+/// Runs a reconciler (the leader's loop that changes the membership) until this future is dropped. This variant needs no Raft
+/// actor. It also does not poll the members, so it works without their reports.
 pub fn reconcile(services: Services) -> BoxFuture<'static, ()> {
     let mut reconciler = Reconciler::new(services, Arc::new(|| Box::pin(async { BTreeMap::new() })));
     Box::pin(async move {
@@ -71,15 +75,15 @@ pub struct Reconciler {
     tenure: Tenure,
 }
 
-/// What a leader has observed in its term.
+/// The reconciler's state for one term of leadership. It is reset when the term changes or this node stops leading.
 #[derive(Default)]
 struct Tenure {
     term: u64,
     contacts: Contacts,
     applicants: Applicants,
-    /// Set if the last round found nothing to change. It holds the membership's log ID and each member's responsiveness in that
-    /// round, and a deadline. Until the deadline, the members are not polled unless the membership or their responsiveness
-    /// changes.
+    /// Set if the last round found nothing to change, so that later rounds can skip polling the members. It holds that round's
+    /// membership log ID, each member's responsiveness, and a deadline. Polling resumes when either of the first two changes, or
+    /// the deadline passes.
     idle: Option<(Option<LogId>, BTreeMap<NodeId, Contact>, Instant)>,
     /// The next membership change or leadership transfer to make, and since when it has been due.
     due: Option<(Step, Instant)>,
@@ -93,7 +97,8 @@ impl Reconciler {
         Self { services, poll, started_at: Instant::now(), tenure: Tenure::default() }
     }
 
-    /// Takes the step that is due if this node leads, and waits until the next round is due.
+    /// Runs one round. If this node leads, it makes the membership change or leadership transfer that is due, if any. Then it
+    /// waits until it is time for the next round.
     pub fn round(&mut self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let Services { replica, reconfiguration, .. } = self.services.clone();
@@ -248,7 +253,7 @@ pub fn count_step(kind: &'static str) {
     metrics::counter!("aspen_automatic_steps_total", "step" => kind).increment(1);
 }
 
-/// Whether this leader has applied the latest membership entry, and all that earlier leaders committed.
+/// Whether this leader has applied the latest membership entry, and every entry that earlier leaders committed.
 fn is_settled(metrics: &Metrics) -> bool {
     metrics.last_applied.is_some_and(|applied| applied.leader_id == *metrics.vote.leader_id())
         && metrics.last_applied >= *metrics.membership_config.log_id()

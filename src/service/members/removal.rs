@@ -1,10 +1,11 @@
-//! Detects that this node was removed, from the fact that the other voters reject its connections.
+//! Detects that this node was removed from its cluster, by noticing that the other voters reject its connections.
 //!
-//! A removed node receives no more entries, so its own log may never show the removal. The node must stop
-//! campaigning, and tell its operator why.
+//! A removed node receives no more entries, so its own log may never show the removal. The node must still stop campaigning, and
+//! tell its operator why.
 //!
 //! # Invariants
-//! - The members that rejected this node are asked once more before it considers itself removed.
+//!
+//! - Before this node considers itself removed, it connects once more to the members that rejected it.
 //! - The start and the end of the rejection are each logged once, however many connections are rejected.
 
 use std::collections::BTreeSet;
@@ -26,7 +27,8 @@ const REMOVAL_CHECK_INTERVAL_MS: u64 = 500;
 /// known yet that it is a member.
 const REMOVAL_ASK_AGAIN_AFTER_MS: u64 = 2_000;
 
-/// Checks periodically whether the other voters still admit this node. Runs until it is dropped.
+/// Periodically checks whether the other voters still accept this node's connections, and marks this node as removed if a
+/// majority of them does not. Runs until this future is dropped.
 pub fn watch(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut ticks = aspen_raft::ticks::every(Duration::from_millis(REMOVAL_CHECK_INTERVAL_MS));
@@ -65,8 +67,8 @@ fn join(nodes: &BTreeSet<NodeId>) -> String {
     format!("nodes {}", observe::format_ids(nodes.iter().copied()))
 }
 
-/// Connects to the voters if this node is a learner and hears no leader. A learner never campaigns, so it
-/// would otherwise make no connection that the voters could reject.
+/// Connects to the voters if this node is a learner and hears no leader, to find out whether it was removed. A learner never
+/// campaigns, so it would otherwise open no connection for the voters to reject.
 async fn greet_voters_if_leaderless(replica: &Replica) {
     let silent_after = Duration::from_millis(replica.timings.quorum_lost_after_ms());
     let voters: Vec<NodeId> = observe::with_metrics(&replica.raft, |metrics| {
@@ -87,7 +89,7 @@ async fn ask_again(replica: &Replica, by: BTreeSet<NodeId>) -> Option<BTreeSet<N
     rejected_by(replica)
 }
 
-/// The members that reject this node, if they are a majority of the other voters.
+/// Returns the members that reject this node's connections, if they include a majority of the other voters. Otherwise returns `None`.
 fn rejected_by(replica: &Replica) -> Option<BTreeSet<NodeId>> {
     let by = replica.peers.rejected_by();
     if by.is_empty() {

@@ -101,8 +101,8 @@ pub(super) fn status(
     if state == NodeState::Serving && awaits_vote(replica) {
         detail.push_str("; it is not ready until it has been promoted to voter");
     }
-    // A follower with an exhausted disk accepts no entries, so its state cannot become recent enough for a
-    // linearizable read.
+    // A follower with an exhausted disk accepts no log entries, so it cannot catch up to serve a linearizable read. Do not
+    // report it as serving.
     if disk.state == DiskState::Exhausted
         && state == NodeState::Serving
         && observe::role(&metrics) != Role::Leader
@@ -141,7 +141,8 @@ pub(super) fn status(
     }
 }
 
-/// Whether this node is meant to be a voter, but no committed membership has made it one yet.
+/// Whether this node is still waiting to be promoted to voter by a committed membership. It is also true while the node does not
+/// know yet whether it is to become a voter.
 pub(super) fn awaits_vote(replica: &Replica) -> bool {
     let (own, committed, applied) = observe::with_metrics(&replica.raft, |metrics| {
         (metrics.id, metrics.committed_membership_config.clone(), metrics.last_applied)
@@ -154,8 +155,8 @@ pub(super) fn awaits_vote(replica: &Replica) -> bool {
     let is_recorded =
         || replica.reader.admitted().is_ok_and(|all| all.iter().any(|(id, it)| *id == own && it.is_member));
     let knows = committed.get_node(&own).is_some() && (applied >= *committed.log_id() || is_recorded());
-    // The membership is checked last. Applying a joint membership clears the record of a pending promotion, so in the other
-    // order both checks could miss a promotion that happens in between.
+    // Check the current membership last. Applying a joint membership clears the pending promotion that the checks before it look
+    // for. In the opposite order, all checks could miss a promotion that happens between them.
     !knows
         || replica.reader.admitted().is_ok_and(|all| all.iter().any(|(id, it)| *id == own && it.wants_vote))
         || replica
@@ -211,8 +212,8 @@ fn state(replica: &Replica, metrics: &Metrics) -> (NodeState, String) {
         }
         Route::Remote(leader) => {
             let (state, detail) = following(replica, metrics, leader);
-            // If the node has no leader, the status says so, even if the node is still replaying its log. Just after the start
-            // it reports the replay anyway, because the leader's first message may still be on its way.
+            // A node that is replaying its log and has no leader reports "no leader". The exception is just after startup, when
+            // the leader's first message may still be on its way. Then it reports the replay.
             let may_have_leader =
                 state == NodeState::Serving || replica.started_at.elapsed() < silent_after(replica);
             if may_have_leader && !replica.is_recovered() { recovering() } else { (state, detail) }
@@ -224,7 +225,8 @@ fn recovering() -> (NodeState, String) {
     (NodeState::Recovering, "the node is replaying its log after startup".to_owned())
 }
 
-/// The error for a read that this node cannot serve from its own state, because it has not caught up with its log since its start.
+/// The error for a local read on a node that has not caught up with its log since startup: `NoQuorum` if the node has no leader,
+/// and otherwise `Recovering`.
 pub(crate) fn not_recovered(replica: &Replica) -> KvError {
     let (state, reason) = observe::with_metrics(&replica.raft, |metrics| state(replica, metrics));
     if state != NodeState::NoLeader {
@@ -244,9 +246,11 @@ fn silent_after(replica: &Replica) -> Duration {
     Duration::from_millis(replica.timings.quorum_lost_after_ms())
 }
 
-/// The state and the status message of a follower. They depend on when the leader was last heard, and when a majority last
-/// confirmed it. Simpler signs would mislead: Raft keeps naming the last leader until there is a new one, and a leader without a
-/// majority may still send heartbeats.
+/// Returns a follower's state and status message. The follower counts as serving only if it has heard the leader recently, and a
+/// majority has confirmed that leader recently.
+///
+/// Both checks are needed. Raft keeps naming the last leader until there is a new one, and a leader without a majority may still
+/// send heartbeats.
 fn following(replica: &Replica, metrics: &Metrics, leader: NodeId) -> (NodeState, String) {
     let silent_after = silent_after(replica);
     let consensus = &replica.consensus;

@@ -1,4 +1,5 @@
-//! The file `admission`, which records a machine's newly assigned node ID until the data directory has been switched to that ID.
+//! Switches a data directory to a node ID that the cluster has newly assigned. The file `admission` records that ID until the
+//! switch is complete.
 //!
 //! # Invariants
 //! Every step of the switch can be repeated after a crash. Once the old ID's files have been moved to `set-aside/`, `admission`
@@ -27,7 +28,8 @@ const MOVED_FILE: &str = "admission.moved";
 pub const SET_ASIDE_DIR: &str = "set-aside";
 const COPY_PREFIX: &str = "before-node-";
 
-/// How many earlier node IDs' files are kept in `set-aside`. Without a limit, a machine that keeps failing would fill its disk.
+/// The most old copies of the data that are kept in `set-aside`, one for each earlier node ID. Without a limit, a machine that
+/// keeps failing would fill its disk.
 const COPIES_KEPT_COUNT: usize = 2;
 
 /// Why a newly assigned node ID could not be stored, or the data directory could not be switched to it.
@@ -53,7 +55,8 @@ fn at(path: &Path) -> impl Fn(io::Error) -> AdmissionError {
     |source| AdmissionError::Io { path: path.to_owned(), source }
 }
 
-/// Durably stores the node ID and the ticket that the cluster has assigned. `S` is the type of the ticket's secret. It blocks.
+/// Durably writes the newly assigned node ID and its join ticket to the file `admission` in `dir`. `S` is the type of the
+/// ticket's secret. This call blocks.
 ///
 /// # Errors
 /// If a disk operation fails.
@@ -74,19 +77,19 @@ fn read<S: DeserializeOwned>(disk: &dyn Disk, path: &Path) -> Result<Option<Admi
     bytes.map(|bytes| serde_json::from_slice(&bytes).map_err(unfit)).transpose()
 }
 
-/// Whether a data directory holds a newly assigned node ID to which it has not been fully switched yet.
+/// Whether the data directory `dir` has an unfinished switch to a newly assigned node ID.
 pub fn is_stored(disk: &dyn Disk, dir: &Path) -> bool {
     [FILE, MOVED_FILE].iter().any(|name| disk.exists(&dir.join(name)).unwrap_or(false))
 }
 
-/// Switches the data directory to the newly assigned node ID that is stored in it, if there is one. The caller must hold the
-/// directory's lock. It blocks.
+/// Switches the data directory to the new node ID that `store` has recorded, if any. It moves the old ID's files to
+/// `set-aside/`, and creates an empty log and new metadata. The caller must hold the directory's lock. This call blocks.
 ///
-/// `own_cluster` reads the cluster ID from the old metadata, which may be corrupt or belong to another key. `text` encodes the
-/// ticket for the new metadata.
+/// `own_cluster` reads the cluster ID from the old metadata, which may be corrupt or belong to another node key. `text` encodes
+/// the join ticket for the new metadata.
 ///
 /// # Errors
-/// If a disk operation fails. The next call continues from that step.
+/// If a disk operation fails. The next call resumes at the step that failed.
 pub fn carry_out<S: DeserializeOwned>(
     disk: &Arc<dyn Disk>,
     dir: &Path,
@@ -97,7 +100,8 @@ pub fn carry_out<S: DeserializeOwned>(
     let moved = dir.join(MOVED_FILE);
     if let Some(admission) = read::<S>(&**disk, &dir.join(FILE))? {
         if admission.has_data && own_cluster().is_some_and(|own| own != admission.ticket.cluster_id) {
-            // `aspen-node recover` has made a new cluster of these files since the ID was assigned, so the ID is discarded.
+            // The files belong to a different cluster than the new ID does, because `aspen-node recover` has run on them since
+            // the ID was assigned. Discard the ID.
             return disk.remove(&dir.join(FILE)).map_err(at(dir));
         }
         if admission.has_data {
@@ -118,7 +122,7 @@ pub fn carry_out<S: DeserializeOwned>(
     let keys = host.map(|host| (host, key)).into_iter().collect();
     let roster = Roster { keys, ticket: Some(text(ticket)), ..Roster::default() };
     metadata.assign((node_id, incarnation), cluster_id, &members, &roster)?;
-    // Any marker that calls this directory diverged or a copy was about the files of the earlier node ID.
+    // Remove the marker files that flag this directory as diverged or as a copy. They were about the earlier node ID's data.
     markers::remove(&**disk, dir).map_err(at(dir))?;
     disk.remove(&moved).and_then(|()| disk.sync_dir(dir)).map_err(at(dir))
 }
@@ -164,7 +168,7 @@ fn set_aside(disk: &dyn Disk, dir: &Path, node_id: NodeId) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether `name` is the name under which a repair has kept a corrupt state file.
+/// Whether `name` is the file name of a corrupt state file that a repair has renamed and kept.
 fn is_corrupt_state(name: &str) -> bool {
     name.strip_prefix(&format!("{STATE_FILE}.damaged-")).is_some_and(|number| number.parse::<u32>().is_ok())
 }

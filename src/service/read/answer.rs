@@ -24,16 +24,19 @@ use super::via_leader::{self, Cursor};
 use crate::replica::Replica;
 use crate::{deadline, millis, unreadable};
 
-/// The size limit of a chunk, which only a single large key may exceed. Reading a chunk takes a fraction of a millisecond.
+/// The size limit of one chunk of a reply's keys. Only a chunk with a single large key may exceed it. Reading a chunk takes a
+/// fraction of a millisecond.
 const CHUNK_BYTES: usize = 256 * 1024;
 
 /// How many chunks of long replies are read at a time. The limit leaves the remaining reader threads and cores to small requests.
 const LONG_STEPS_MAX_COUNT: usize = 4;
 
-/// The size limit of an answer that must be in memory all at once. Its JSON must fit the client library's limit.
+/// The size limit of a reply that is held in memory all at once instead of sent in chunks. Encoded as JSON, such a reply must
+/// fit the client library's limit.
 const WHOLE_MAX_BYTES: usize = 32 * 1024 * 1024;
 
-/// What all long replies share to read their chunks: the state, the memory pools, and the limit on concurrent reads.
+/// The resources that all long replies share to read their keys in chunks: the local replica, the memory pools, and a limit on
+/// concurrent chunk reads.
 pub(crate) struct Steps {
     replica: Arc<Replica>,
     replies: Arc<ReplyMemory>,
@@ -48,7 +51,7 @@ impl Steps {
 
 /// The answer to a read or a write of keys.
 pub struct Answer {
-    /// The revision of the write, or the newest one of the state that was read.
+    /// For a write, its revision. For a read, the newest revision of the state that was read.
     pub revision: Revision,
     pub response: Response,
     /// The memory reservation for the keys in `response`.
@@ -63,7 +66,7 @@ pub struct Answer {
 #[derive(Clone, Copy, Debug)]
 pub enum Effect {
     None,
-    /// The request is a write that was applied. It began at this moment.
+    /// The request is a write that was applied. The `Instant` is when the request began.
     Applied(Instant),
 }
 
@@ -77,7 +80,7 @@ impl Effect {
     }
 }
 
-/// The keys of one operation that are yet to be read. A clone reads the same ones again.
+/// A reader for the remaining keys of one operation. A clone has its own position, so it can read the same keys again.
 #[derive(Clone)]
 pub struct Keys {
     steps: Arc<Steps>,
@@ -163,8 +166,8 @@ impl Answer {
         Ok(Self { share: ReplyShare::new((self.share, reserved)), ..self })
     }
 
-    /// Reads one page of the missing keys into the response. A page has at least one key, and otherwise up to
-    /// [`limits::RANGE_MAX_BYTES`], or less on a node with little memory.
+    /// Reads one page of the missing keys into the response. A page holds up to [`limits::RANGE_MAX_BYTES`], or less on a node
+    /// with little memory. Its first key is included even if it exceeds that limit.
     pub(crate) async fn into_page(mut self) -> Result<Self, KvError> {
         let Some((_, mut keys)) = self.missing.pop() else { return Ok(self) };
         let steps = keys.steps.clone();
@@ -236,8 +239,9 @@ impl Keys {
         self.encode_in(reserved, field).await
     }
 
-    /// Like [`Self::next_encoded`], for a caller that keeps this chunk in memory while it reads further chunks. Returns `None`
-    /// instead of waiting for memory.
+    /// Like [`Self::next_encoded`], for a caller that keeps this chunk in memory while it reads further chunks. It uses only the
+    /// `spare` memory pool, and never waits for memory. Returns `None` if that pool has too little, or the read needs memory for
+    /// sorting.
     ///
     /// # Errors
     /// The disk fails or hangs.
@@ -294,9 +298,10 @@ impl Keys {
         Ok(())
     }
 
-    /// Reserves memory for sorting (a workspace) if the read needs it. The reply's own reservation, `reserved`, of size `bytes`,
-    /// is released first and taken again afterwards. Keeping it could deadlock, because reads that hold workspaces may be
-    /// waiting for that memory.
+    /// Reserves memory for sorting (a workspace) if the read needs it, and returns the reply's memory reservation.
+    ///
+    /// That reservation, `reserved`, is released first, and its `bytes` are reserved again afterwards. Keeping it could
+    /// deadlock, because reads that hold workspaces may be waiting for reply memory.
     async fn reserve_workspace_before(&mut self, reserved: Permit, bytes: usize) -> Result<Permit, KvError> {
         if !self.listing().needs_sort_memory() {
             return Ok(reserved);
@@ -367,7 +372,7 @@ fn encode(field: u32, kvs: &[KeyValue]) -> Vec<u8> {
     bytes
 }
 
-/// What keys take up in memory.
+/// The estimated memory that `kvs` take: the keys, the values, and a fixed overhead for each pair.
 fn held_bytes(kvs: &[KeyValue]) -> usize {
     kvs.iter().map(|kv| kv.key.len() + kv.value.len() + limits::KV_OVERHEAD_BYTES).sum()
 }

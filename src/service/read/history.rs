@@ -21,11 +21,11 @@ const SPANS_MAX_COUNT: usize = 10_000;
 /// The memory that is reserved for the JSON of one span: a second with its first and last revision.
 const SPAN_BYTES: usize = 80;
 
-/// How far a client's clock may be ahead when it asks for the present. A later time is a mistake, such as a wrong zone.
-const CLIENT_AHEAD_MAX_MS: u64 = 5_000;
-
 /// How far in the future a requested time may be, to allow for a client whose clock is ahead. A time further in the future is
 /// treated as a mistake, such as a wrong time zone.
+const CLIENT_AHEAD_MAX_MS: u64 = 5_000;
+
+/// Answers clients' queries about the history from this node's state: past changes, the times of revisions, and the sizes of keys.
 #[derive(Clone)]
 pub struct RevisionHistory {
     pub(crate) state: Arc<ReplicatedState>,
@@ -33,8 +33,8 @@ pub struct RevisionHistory {
 }
 
 impl RevisionHistory {
-    /// The cluster's time at the start of the call, in milliseconds since 1970. A node that has just started first waits
-    /// briefly for the other voters' clocks, because its own may be wrong.
+    /// The cluster's time at the start of the call, in milliseconds since 1970. A node that has just started first waits briefly
+    /// to learn the other voters' clocks, because its own clock may be wrong.
     ///
     /// # Errors
     /// On a node that has just started, the errors of a linearizable read.
@@ -49,10 +49,10 @@ impl RevisionHistory {
         Ok(replica.reader.clock().now_ms().saturating_sub(millis(began.elapsed())))
     }
 
-    /// The revision that was current at `at_ms`, rounded down to a whole second.
+    /// Rounds the time `at_ms` down to a whole second, and returns the revision that was current then.
     ///
     /// # Errors
-    /// [`KvError::ClusterVersion`] below version 4, and the errors of a linearizable read.
+    /// [`KvError::ClusterVersion`] below cluster version 4, and the errors of a linearizable read.
     pub async fn revision_at(&self, at_ms: u64) -> Result<Result<RevisionAtForm, NoRevision>, KvError> {
         let replica = &self.state.replica;
         let now_ms = self.now_ms().await?;
@@ -69,7 +69,8 @@ impl RevisionHistory {
         Ok(found.map(|Revision(revision)| RevisionAtForm { revision, time_ms }))
     }
 
-    /// Returns the first page of timestamps for a range of revisions, and the reservation of its memory.
+    /// Returns when the revisions between `from` and `to` were written, grouped by second. The reply holds at most
+    /// `SPANS_MAX_COUNT` groups, and comes with its memory reservation.
     ///
     /// # Errors
     /// The errors of a linearizable read.

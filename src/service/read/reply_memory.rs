@@ -1,8 +1,8 @@
-//! Two memory budgets (accounts): one for the decoded operations of requests, and one for replies. Each is divided into pools.
+//! Limits the memory that requests' decoded operations take, and the memory that replies take. Each of these two budgets is
+//! divided into pools. A reply holds a reservation for its bytes until they are sent.
 //!
-//! The client port's other budgets are in the API's admission control. These two are here because only the service knows how
-//! much memory a reply takes, and because it also serves reads for other members. A reply holds a reservation for its bytes
-//! until they are sent.
+//! The client port's other memory budgets are in the API's admission control. These two are here because only the service knows
+//! how much memory a reply takes, and because the service also serves reads for other members.
 //!
 //! # Invariants
 //! A request that holds memory from a pool never waits for more from the same pool. It reserves memory for sorting (a workspace)
@@ -17,15 +17,16 @@ use aspen_store::state::query::FIRST_STEP_MAX_BYTES;
 use prost::Message;
 
 /// The memory that is reserved for each operation of a transaction, from its decoding until its reply is sent. It covers the
-/// operation's request, the state of its range read, and its response. An element of any other list in a request counts the
-/// same.
+/// operation's request, the state of its range read, and its response. The same amount is reserved for each element of any other
+/// list in a request.
 pub const OPERATION_BYTES: usize = 1_024;
 
-/// A request with at most this many operations reserves no memory for them. A write of Kubernetes has three.
+/// A request with at most this many operations reserves no memory for them. This covers a Kubernetes write, which has three
+/// operations.
 pub const UNCOUNTED_OPERATIONS_MAX_COUNT: usize = 8;
 
 /// A request with at most this many operations reserves their memory from a separate pool, so it does not wait behind larger
-/// requests. A transaction without nesting that is within etcd's default limits has fewer.
+/// requests. This covers every non-nested transaction that is within etcd's default limits.
 pub const FEW_OPERATIONS_MAX_COUNT: usize = 512;
 
 /// The most memory for one sort.
@@ -34,8 +35,8 @@ const WORKSPACE_MAX_BYTES: usize = 64 * 1024 * 1024;
 /// The most memory for the keys of one lease. A gRPC message must stay below 2 GiB.
 const LEASE_KEYS_MAX_BYTES: usize = 1024 * 1024 * 1024;
 
-/// How long a request waits for memory while none is released in its pool. A client that has stopped reading its reply loses its
-/// memory sooner than this.
+/// A request that waits for memory fails once its pool has released none for this long. A client that has stopped reading its
+/// reply loses its memory sooner, so it cannot cause this timeout by itself.
 const WAIT_MS: u64 = 28_000;
 
 const _: () = assert!(WAIT_MS + limits::REQUEST_TIMEOUT_MS < limits::HTTP_REQUEST_TIMEOUT_MS);
@@ -44,7 +45,7 @@ const _: () = assert!(WAIT_MS + limits::REQUEST_TIMEOUT_MS < limits::HTTP_REQUES
 pub struct ReplyMemory {
     /// Memory for replies that are read at once instead of in chunks. They never wait behind large ones.
     pub(crate) small: Pool,
-    /// Memory for the pages of paginated reads, the chunks of long replies, and writes' replies that hold all their keys at once.
+    /// Memory for the pages of paginated reads, the chunks of long replies, and write replies that hold all their keys at once.
     pub(crate) large: Pool,
     /// Optional memory, without which a reply can still be sent. It is used to cache chunks so that they are read only once, and
     /// to hold whole lines of JSON.
@@ -52,10 +53,11 @@ pub struct ReplyMemory {
     /// Memory for sorting large ranges, and for listing the keys of large leases.
     pub(crate) workspaces: Pool,
     pub(crate) workspace_bytes: usize,
-    /// The most bytes of keys and values in a reply that is in memory all at once. Encoding such a reply takes another three
-    /// times that memory.
+    /// The size limit for the keys and values of a reply that is held in memory all at once. Encoding such a reply needs three
+    /// times that much memory in addition.
     pub(crate) whole_max_bytes: usize,
-    /// The most bytes of a lease's encoded keys. gRPC sends them without a copy, so they may take more than other replies.
+    /// The size limit for the encoded list of one lease's keys. It is higher than the limit for other replies, because gRPC
+    /// sends the list without copying it.
     pub(crate) lease_keys_max_bytes: usize,
     few_operations: Pool,
     many_operations: Pool,
@@ -95,9 +97,11 @@ impl ReplyMemory {
         }
     }
 
-    /// Reserves the most memory that a write's reply may take, if the reply must contain its keys at once, instead of reading
-    /// them from the history while it is sent. That is the case for writes that return keys through Aspen's own API, or in a
-    /// cluster of version 1. It must be called before the write is proposed.
+    /// Reserves memory for the largest reply that a write may have. It must be called before the write is proposed.
+    ///
+    /// Only a write whose reply must hold all returned keys at once needs this: one that returns keys through Aspen's own API,
+    /// or in a cluster of version 1. For other writes it returns `None`. Their keys, if any, can be read from the history while
+    /// the reply is sent.
     ///
     /// # Errors
     /// [`KvError::RepliesFull`] if memory stays short.
@@ -121,7 +125,7 @@ impl ReplyMemory {
         pool.reserve_for(flow, count.saturating_mul(OPERATION_BYTES)).await.map(Some)
     }
 
-    /// Holds memory for a page that was read already.
+    /// Reserves reply memory for a page of keys that has already been read, and returns the reservation.
     ///
     /// # Errors
     /// [`KvError::RepliesFull`] if memory stays short.

@@ -4,8 +4,8 @@
 //! a read is not delayed if the leader's build does not support these requests.
 //!
 //! # Invariants
-//! - An answer is returned only once this node has adopted the users and roles of the leader's state that was read. If the users
-//!   or roles have changed, the API checks the permissions again.
+//! - The leader reports the users and roles of the state that it read, and this node adopts them before it returns the answer.
+//!   If they have changed, the API checks the permissions again.
 //! - A reply that cannot be completed ends with an error.
 
 use std::pin::pin;
@@ -42,7 +42,8 @@ const RETRY_INTERVAL_MS: u64 = 200;
 /// between two checks of the state's age.
 const AUTH_REFRESH_MS: u64 = 2_000;
 
-/// The most cursors that are queued for closing. Cursors that do not fit into the queue expire on the leader.
+/// Capacity of the queue of cursors that this node is yet to close on the leader. If the queue is full, a cursor is left to
+/// expire there instead.
 const CLOSING_MAX_COUNT: usize = 1_024;
 
 /// Sends this member's reads to the leader while its own state lags.
@@ -97,13 +98,13 @@ impl LeaderReads {
         })
     }
 
-    /// The highest revision that a client got from this node, if this node has not applied it yet.
+    /// The highest revision that this node has returned to a client. It is `None` if this node has already applied that revision.
     pub fn returned_but_unapplied(&self) -> Option<Revision> {
         self.state.lag.returned_but_unapplied()
     }
 
-    /// Repeats `attempt`, a request to the leader, until it returns a result. Returns `None` at the deadline `until`, or if no
-    /// other node can be asked as the leader.
+    /// Repeats `attempt`, a request to the leader, until it returns `Some`. Returns `None` at the deadline `until`. It also
+    /// returns `None` if this node itself leads, has stopped, or is not in a cluster.
     pub(crate) async fn keep_asking<T, F>(&self, until: Instant, attempt: impl Fn() -> F) -> Option<T>
     where
         F: Future<Output = Option<T>>,
@@ -127,8 +128,8 @@ impl LeaderReads {
         query: SentQuery,
         until: Instant,
     ) -> Option<LeaderResult<FirstStep>> {
-        // The request runs in a separate task, so that the leader's cursor is closed even if the caller no
-        // longer waits for it.
+        // The request runs in a separate task, so that it finishes even if the caller is cancelled. Otherwise this node would
+        // not get the cursor that the leader opens, and could not close it.
         let reads = self.clone();
         let found = tokio::spawn(async move { reads.open(query, until).await }).await.ok()??;
         if let Ok(found) = &found {
@@ -208,8 +209,8 @@ impl LeaderReads {
     }
 }
 
-/// Waits until this node's state is ready or the leader has answered. Returns the leader's answer, or `None`
-/// if the caller should read locally.
+/// Waits until this node's state is ready (`here`) or the leader has answered (`at_leader`). Returns the leader's answer, or
+/// `None` if the caller should read locally.
 pub(crate) async fn first_of<T>(
     here: impl Future<Output = Result<(), KvError>>,
     at_leader: impl Future<Output = Option<LeaderResult<T>>>,

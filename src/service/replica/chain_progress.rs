@@ -1,5 +1,5 @@
-//! How far the continuous backup (the chain) can be restored, as last reported by the program that writes it. Members exchange
-//! this report in memory, so that an idle cluster writes nothing to its log.
+//! Tracks the time up to which the continuous backup (the chain) can be restored, as last reported by the backup writer. Members
+//! exchange this report in memory, so that an idle cluster writes nothing to its log.
 //!
 //! # Invariants
 //! A later report replaces an earlier one even if its restorable time is earlier, because the writer may have found the chain broken.
@@ -8,8 +8,8 @@ use std::sync::{Mutex, MutexGuard};
 
 use serde::{Deserialize, Serialize};
 
-/// A backup writer's report of how far its chain is restorable. Reports are ordered by arrival. They are sent between members, so
-/// the format must stay stable.
+/// A backup writer's report of the time up to which its continuous backup (the chain) can be restored. Reports are ordered by
+/// arrival. They are sent between members, so the format must stay stable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ChainReport {
     /// When a member received the report from the writer, in milliseconds since 1970. If that member's clock is behind, the
@@ -29,7 +29,8 @@ impl ChainProgress {
         *self.lock()
     }
 
-    /// Records a backup writer's report that its chain is restorable up to `behind_ms` before `now_ms`.
+    /// Records a backup writer's report, received at `now_ms`, that its continuous backup can be restored up to the time `now_ms
+    /// - behind_ms`.
     pub fn note(&self, now_ms: u64, behind_ms: u64) {
         let arrived_ms = self.last().map_or(now_ms, |last| now_ms.max(last.arrived_ms.saturating_add(1)));
         self.merge(Some(ChainReport { arrived_ms, restorable_ms: now_ms.saturating_sub(behind_ms) }));

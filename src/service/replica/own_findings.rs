@@ -6,11 +6,12 @@ use std::sync::{Mutex, MutexGuard};
 
 use aspen_model::Finding;
 
-/// The code of the finding that this node has refused the last reload of its settings. It is also the `source` under which that
-/// finding is stored. It must stay stable.
+/// The code of the problem (finding) that this node reports after it has refused to reload its settings. `OwnFindings` also
+/// stores that finding under this name. It must stay stable.
 pub const RELOAD_REFUSED: &str = "reload_refused";
 
-/// This node's current findings, by the name of the task that made them. Each finding's message names the node that it is about.
+/// The problems (findings) that this node currently detects, grouped by the name of the task that found them. Each finding's
+/// message names the node that it is about.
 #[derive(Default)]
 pub struct OwnFindings(Mutex<BTreeMap<&'static str, Vec<Finding>>>);
 

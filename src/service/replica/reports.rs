@@ -1,8 +1,8 @@
 //! A cache of the members' status reports, with one row for each member.
 //!
-//! A reader says how old a row may be. For each row that is older, it waits until the member has been asked again (a call). One
-//! task, the poller in the crate `cluster`, makes all calls. Services that run without actors have no poller, and must not wait
-//! for the table.
+//! A reader passes the maximum age that it accepts. If a row is older, the reader waits for a call, which is a new request for
+//! that member's report. One task, the poller in the crate `cluster`, makes all calls. Services that run without actors have no
+//! poller, so they must not wait for new reports.
 //!
 //! # Invariants
 //! - The age of a row counts from the start of the call that filled it. A reader that demands an age of zero gets only results
@@ -22,12 +22,12 @@ use tokio::time::{Instant, timeout};
 /// node notices a changed clock after about this time.
 const IDLE_MAX_AGE: Duration = Duration::from_secs(10);
 
-/// Time for which the last report of a removed member is kept, unless its machine returns. A machine that rejoins automatically
-/// under a new ID returns within this time.
+/// How long the last report of a removed member is kept. It is dropped sooner if the same machine rejoins under a new ID. The
+/// time is long enough for a machine to rejoin automatically.
 const DEPARTED_KEPT: Duration = Duration::from_secs(60 * 60);
 
-/// Longest wait for new reports from the members. Calls end much sooner, so this timeout expires only if the task that polls the
-/// members is not running.
+/// The longest that a reader waits for new reports from the members. Requests for reports end much sooner, so this timeout
+/// expires only if the polling task is not running.
 pub const POLLER_TIMEOUT_MS: u64 = 2_000;
 
 /// How long a node that has begun to serve waits for the voters' first reports, from which it learns their clocks. This leaves
@@ -48,19 +48,20 @@ pub struct Reports {
     is_time_known: watch::Sender<bool>,
 }
 
-/// What is kept of a member's last report while it does not answer, and after it has left.
+/// The parts of a member's last status report that are kept even if the member stops answering or leaves the cluster.
 #[derive(Clone, Default)]
 pub struct Reported {
-    /// Whether the node is a member, and has answered the last call.
+    /// Whether the node is still a member, and has answered the last request for its report.
     pub answers: bool,
-    /// Its declared name, which may be empty.
+    /// The name that the member reported for itself, which may be empty.
     pub name: String,
-    /// The member's downgrade settings and timer, which decide when the cluster version may rise.
+    /// The member's settings and timer for the downgrade window, the time after an upgrade in which the old build can still
+    /// return. They decide when the cluster version may rise.
     pub downgrade: Option<RollbackTerms>,
     /// The client URLs that it advertises.
     pub client_urls: Vec<String>,
-    /// When the report arrived, and the member's clock in the report, in milliseconds since 1970. The reports
-    /// of early releases have none.
+    /// When the report arrived, and the member's clock reading in it, in milliseconds since 1970. It is `None` if the member
+    /// runs an early release, which does not report its clock.
     pub clock: Option<(Instant, u64)>,
 }
 
@@ -69,17 +70,17 @@ pub struct Reported {
 pub struct Call {
     /// The member to ask.
     pub node_id: NodeId,
-    /// The calls to each member are numbered from 1.
+    /// The sequence number of this request among those to the same member, starting at 1.
     number: u64,
 }
 
 #[derive(Default)]
 struct Row {
     is_due: bool,
-    /// The number of the last call to this member that has begun. The next field is when it began.
+    /// The sequence number of the last request for this member's report that has begun. `begun_at` is when it began.
     begun: u64,
     begun_at: Option<Instant>,
-    /// The highest number among the calls to this member that have ended. The next field is that call's outcome.
+    /// The highest sequence number among the finished requests for this member's report. `answer` is that request's outcome.
     ended: u64,
     answer: Option<Answer>,
     last: Option<Reported>,
@@ -96,8 +97,8 @@ impl Row {
         self.answer.as_ref().is_some_and(|(view, _)| view.report.is_none())
     }
 
-    /// Returns the number of the call that a reader must wait for. If the last call is older than `max_age`,
-    /// it schedules a new one.
+    /// Returns the sequence number of the request whose result a reader must wait for. That is the last request for this
+    /// member's report, unless it is older than `max_age`. In that case a new request is scheduled.
     fn demand(&mut self, max_age: Duration) -> u64 {
         let is_outdated = self.is_older_than(max_age);
         self.is_due |= is_outdated;
@@ -130,7 +131,8 @@ impl Reports {
         }
     }
 
-    /// Returns each member's report, or the reason why there is none, from a call that began less than `max_age` ago.
+    /// Returns each member's report, or the reason why there is none. It first asks a member again if the last request to it
+    /// began at least `max_age` ago.
     pub async fn views(&self, max_age: Duration) -> Vec<NodeView> {
         self.answers(max_age).await.into_iter().map(|(view, _)| view).collect()
     }
@@ -143,7 +145,8 @@ impl Reports {
         calls.iter().filter_map(|call| rows.get(&call.node_id)?.answer.clone()).collect()
     }
 
-    /// Fetches the reports that are older than `max_age` again, but skips the members whose last call has failed.
+    /// Fetches the reports that are older than `max_age` again, and waits for them. It skips members that did not answer the
+    /// last request.
     pub async fn renew_responsive(&self, max_age: Duration) {
         self.await_ends(&self.demand(|row| (!row.has_failed()).then(|| row.demand(max_age)))).await;
     }
@@ -170,15 +173,15 @@ impl Reports {
         timeout(Duration::from_millis(CLOCKS_WAIT_MS), is_known.wait_for(|is_known| *is_known)).await.ok();
     }
 
-    /// The downgrade settings and timers that recently removed nodes last reported.
+    /// Returns the downgrade settings and timers from the last reports of recently removed members.
     pub(crate) fn departed(&self, is_member: impl Fn(NodeId) -> bool) -> Vec<RollbackTerms> {
         let rows = self.rows.borrow();
         let departed = rows.iter().filter(|(node_id, _)| !is_member(**node_id));
         departed.filter_map(|(_, row)| row.last.as_ref()?.downgrade.clone()).collect()
     }
 
-    /// Schedules the routine requests for reports, which are made even if no reader asks. They go to members that are new, have
-    /// not answered, or whose last report is old.
+    /// Schedules the routine requests for reports, which are made even if no reader asks. A member is asked if it is new, did
+    /// not answer the last request, or was last asked at least `IDLE_MAX_AGE` ago.
     pub fn schedule(&self) {
         self.demand(|row| {
             let is_retry_due = row.has_failed() && row.ended >= row.begun;
@@ -186,7 +189,8 @@ impl Reports {
         });
     }
 
-    /// Waits until calls are due. The poller must begin them at once, and pass each outcome to [`Self::note`].
+    /// Waits until requests for reports are due, marks them as begun, and returns them. The caller must send them at once, and
+    /// pass each outcome to [`Self::note`].
     pub async fn due_calls(&self) -> Vec<Call> {
         self.demanded.notified().await;
         let mut calls = Vec::new();
@@ -199,7 +203,8 @@ impl Reports {
         calls
     }
 
-    /// Stores a member's report, or the failure to get it, unless a later call to that member has already ended.
+    /// Stores the outcome of `call`: the member's report, or the failure to get it. The outcome is ignored if a later request to
+    /// that member has already ended.
     pub fn note(&self, call: Call, answer: Answer) {
         self.rows.send_modify(|rows| {
             let Some(row) = rows.get_mut(&call.node_id).filter(|row| row.ended <= call.number) else {
@@ -218,9 +223,10 @@ impl Reports {
         });
     }
 
-    /// Passes each member's row to `call_of`, which returns the number of a call to that member, if any. Returns those calls,
-    /// and wakes the polling task if a call is due. It first adds rows for new members, and drops the rows of nodes that left
-    /// more than `DEPARTED_KEPT` ago.
+    /// Collects the requests for reports that the caller wants to wait for, and wakes the polling task if a request is due.
+    /// `call_of` gets each member's row, and returns the request's sequence number, or `None` to skip that member.
+    ///
+    /// This also adds rows for new members, and drops the rows of nodes that left more than `DEPARTED_KEPT` ago.
     fn demand(&self, call_of: impl Fn(&mut Row) -> Option<u64>) -> Vec<Call> {
         let members = (self.members)();
         let mut calls = Vec::new();

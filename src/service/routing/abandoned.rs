@@ -1,6 +1,7 @@
-//! Keeps a write from being sent or retried after its caller has gone. An attempt that was already sent still gets its reply.
+//! Keeps a write from being sent or retried after its caller has gone, for example because the client disconnected. An attempt
+//! that was already sent still gets its reply.
 //!
-//! The reason is that the client may since have written a newer value through another member, which a late attempt would overwrite.
+//! The client may since have written a newer value through another member, and a late attempt would overwrite that value.
 
 tokio::task_local! {
     static ABANDONED: ();

@@ -24,8 +24,9 @@ use crate::replica::Replica;
 /// Counts the writes that a follower has answered from its own state.
 pub(crate) const ANSWERED_TOTAL: &str = "aspen_raft_follower_answered_writes_total";
 
-/// A follower counts as distant if its round trip to the leader takes at least this long. On one network, notifying followers of
-/// each of the leader's log flushes would cost more than it saves.
+/// A follower counts as distant if its round trip to the leader takes at least this long. Only distant followers commit their
+/// clients' writes by themselves. That needs a notification for each of the leader's log flushes, which costs more than it saves
+/// on a local network.
 const DISTANT_FROM: Duration = Duration::from_millis(5);
 
 /// The number of recent round-trip times to the leader that are kept. Only the shortest is used, because the other measurements
@@ -35,15 +36,15 @@ const ROUND_TRIPS_KEPT_COUNT: usize = 16;
 /// The most notifications of the leader's log flushes that are queued at a follower. Further ones are dropped, which only delays a commit.
 const ANNOUNCEMENTS_MAX_COUNT: usize = 256;
 
-/// The timeout for notifying a follower of a log flush. After that, the message would arrive no sooner than the leader's commit
-/// notification.
+/// The timeout for notifying a follower of a log flush. A later notification would be useless, because the leader's commit
+/// notification would reach the follower at least as soon.
 const ANNOUNCEMENT_TIMEOUT_MS: u64 = 200;
 
 /// Lets a follower far from the leader commit its clients' writes by itself, which saves a round trip. It holds this node's state
 /// for both roles, leader and follower.
 pub(crate) struct DistantWrites {
     replica: Arc<Replica>,
-    /// The last round trips to the leader.
+    /// The most recent round-trip times to the leader, newest first.
     round_trips: Mutex<VecDeque<Duration>>,
     announcements: mpsc::Sender<LogId>,
     /// The number of writes from distant followers that this leader has in flight.
@@ -61,7 +62,8 @@ impl Drop for Announcing<'_> {
 }
 
 impl DistantWrites {
-    /// Starts the leader's task, which announces log flushes, and the follower's, which commits on them. Both end when this is dropped.
+    /// Starts two background tasks. While this node leads, one notifies the followers of its log flushes. While it follows, the
+    /// other commits entries on those notifications. Both end when the returned value is dropped.
     pub(crate) fn start(replica: Arc<Replica>, forwarder: Arc<dyn Forwarder>) -> Self {
         metrics::counter!(ANSWERED_TOTAL).increment(0);
         let (announcements, heard) = mpsc::channel(ANNOUNCEMENTS_MAX_COUNT);
@@ -116,9 +118,10 @@ impl DistantWrites {
     }
 }
 
-/// The leader's task that notifies the other two voters of each flush of its log, while writes from a distant follower are in
-/// flight. The voter that did not forward the writes is notified too, because its linearizable reads must wait for every
-/// announced entry.
+/// The leader's task that notifies the other two voters of each flush of its log, while writes from a distant follower are in flight.
+///
+/// The voter that did not forward the writes is notified too. Its linearizable reads must wait for every entry that the leader
+/// has announced as flushed.
 async fn announce(
     raft: RaftHandle,
     consensus: Arc<ConsensusState>,

@@ -14,25 +14,27 @@ use crate::replica::Replica;
 /// if a packet is lost between sites. In the simulation it is short, so that many reads go through the leader.
 const APPLY_WAIT_MS: u64 = if cfg!(madsim) { 3 } else { 250 };
 
-/// Extra time that a stale read waits for a new leader, once the old leader counts as lost. The read waits so that this node can
-/// apply the newest revision that its clients have seen. After this time, it may return an older state.
+/// Extra time that a stale read waits for a new leader, once the old leader counts as lost. A stale read waits only if this node
+/// has not yet applied the newest revision that its clients have seen. After this time, the read may return an older state.
 const ELECTION_WAIT_MS: u64 = 1_000;
 
-/// The longest time for which a stale read keeps waiting for this node to catch up while no leader is heard, whatever the
-/// election timeout is. It leaves one second of the request's timeout for the read itself.
+/// The longest that a stale read waits for this node to catch up while no leader is heard. The limit holds even with a long
+/// election timeout, and leaves one second of the request's timeout for the read itself.
 const SILENCE_MAX_MS: u64 = limits::REQUEST_TIMEOUT_MS - 1_000;
 
-/// Tracks whether this node applies entries too late for requests to wait, and whether its clients have seen a newer state than it has.
+/// Tracks whether this node lags so far that requests should not wait for it to apply entries. It also tracks whether its
+/// clients have seen a revision that it has not applied yet.
 pub(crate) struct Lag {
     replica: Arc<Replica>,
-    /// The highest log index for which a request gave up waiting, because this node had not applied it in time, or 0.
+    /// The highest log index that this node did not apply in time for a waiting request, or 0 if there is none.
     overdue_index: AtomicU64,
     /// The term in which `overdue_index` was set. In any other term `overdue_index` is ignored, because the next leader's log
     /// may never reach that index.
     overdue_term: AtomicU64,
     /// The highest revision that a client got before this node had applied it.
     shown: AtomicU64,
-    /// Set if this node started without a log, or has applied all that was committed when it started.
+    /// Set once this node has applied everything that was committed when it started. It is set from the beginning if the node
+    /// started with an empty log.
     has_caught_up: AtomicBool,
 }
 
@@ -54,7 +56,7 @@ impl Lag {
             && self.overdue_term.load(Ordering::Relaxed) == self.replica.term()
     }
 
-    /// Waits briefly for an index that a read needs. Returns whether it is applied.
+    /// Waits up to `APPLY_WAIT_MS` for this node to apply the log entry at `index`, and returns whether it has.
     pub(crate) async fn applies_soon(&self, index: u64) -> bool {
         self.applies_within(index, Duration::from_millis(APPLY_WAIT_MS)).await
     }
@@ -83,14 +85,14 @@ impl Lag {
         self.shown.fetch_max(revision.0, Ordering::AcqRel);
     }
 
-    /// The highest revision that a client got from this node, if this node has not applied it yet.
+    /// The highest revision that this node has returned to a client. It is `None` if this node has already applied that revision.
     pub(crate) fn returned_but_unapplied(&self) -> Option<Revision> {
         Some(Revision(self.shown.load(Ordering::Acquire)))
             .filter(|shown| *shown > self.replica.reader.revision())
     }
 
-    /// Waits until this node has applied `revision`. A node that does not lead gives up once it has heard no leader for as long
-    /// as a failover should take, and after `SILENCE_MAX_MS` at most.
+    /// Waits until this node has applied `revision`, or seems cut off from the cluster. A node counts as cut off once it has
+    /// heard no leader for the expected failover time, at most `SILENCE_MAX_MS`. A node that leads keeps waiting.
     pub(crate) async fn applied_or_cut_off(&self, revision: Revision) {
         let Replica { reader, consensus, timings, started_at, .. } = &*self.replica;
         let applied = async {
@@ -122,14 +124,14 @@ impl Lag {
         }
     }
 
-    /// Notes that this node has applied all that was committed at some moment after its start.
+    /// Records that this node has caught up with the cluster's commit index at least once since it started.
     pub(crate) fn note_caught_up(&self) {
         self.has_caught_up.store(true, Ordering::Release);
     }
 
-    /// Whether this node's state includes every revision that it returned to clients before it restarted. The highest such
-    /// revision is not stored on disk. But it was committed before the restart, so catching up with the leader once after the
-    /// start is enough.
+    /// Whether this node has caught up with the leader at least once since it started. If so, its state includes every revision
+    /// that it returned to clients before the restart, because those were committed by then. The highest such revision is not
+    /// stored on disk, so it cannot be checked directly.
     pub(crate) fn has_caught_up_since_start(&self) -> bool {
         let Replica { reader, consensus, started_at, .. } = &*self.replica;
         self.has_caught_up.load(Ordering::Acquire)

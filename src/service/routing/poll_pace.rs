@@ -1,8 +1,8 @@
 //! Decides in which heartbeat intervals a follower polls its leader.
 //!
-//! A poll returns the leader's view: when a majority last confirmed the leader, and each member's progress. Heartbeats carry the
-//! view too, but a poll's is up to one interval newer, and a poll also measures the round trip. Only writes and stale reads
-//! benefit from that, so an idle follower skips polls.
+//! A poll returns the leader's view: when a majority last confirmed the leader, and each member's progress. Heartbeats carry
+//! that view too, but a poll returns one that is up to one interval newer, and also measures the round trip. Only writes and
+//! stale reads benefit from this, so an idle follower skips polls.
 //!
 //! # Invariants
 //! A poll is skipped only if the last heartbeat was on time and carried a view.
@@ -11,15 +11,16 @@ use std::time::Duration;
 
 use aspen_model::NodeId;
 
-/// A follower counts as idle once its `Activity` has not changed for this many heartbeat intervals.
+/// A follower counts as idle, and may skip polling the leader, once its `Activity` has not changed for this many heartbeat intervals.
 const IDLE_AFTER_INTERVALS: u32 = 25;
 
-/// The values that stay the same while a follower is idle.
+/// The values that are compared between heartbeat intervals to detect an idle follower. A change in any of them counts as activity.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Activity {
     pub leader: NodeId,
     pub applied_index: Option<u64>,
-    /// Stale reads count as activity, because they report the state's age, which polling keeps low.
+    /// The number of stale reads so far. They count as activity because each reports the age of this node's state, and polling
+    /// the leader keeps that age low.
     pub stale_read_count: u64,
 }
 
@@ -31,8 +32,9 @@ pub(crate) struct PollPace {
 }
 
 impl PollPace {
-    /// Whether to poll the leader now. It must be called once in each `interval`. `carried_ago` is the time since a heartbeat
-    /// last carried the leader's view, which is what a poll would return.
+    /// Whether to poll the leader now. It must be called once in each heartbeat `interval`. An active follower always polls. An
+    /// idle one polls only if the heartbeats with the leader's status (its view) are late or missing. `carried_ago` is the time
+    /// since the last such heartbeat.
     pub fn is_due(&mut self, activity: Activity, carried_ago: Option<Duration>, interval: Duration) -> bool {
         let is_unchanged = self.activity.replace(activity) == Some(activity);
         self.unchanged_count = if is_unchanged { self.unchanged_count.saturating_add(1) } else { 0 };

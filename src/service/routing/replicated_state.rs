@@ -1,4 +1,4 @@
-//! The replicated state machine, from any member: running a request, and waiting until a read is linearizable.
+//! Lets any member use the replicated state machine: run a write through the leader, or wait until a local read is linearizable.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -20,7 +20,8 @@ use crate::offload::Offload;
 use crate::replica::Replica;
 use crate::{deadline, kv_error, left, millis, upgrade};
 
-/// How long the answer to a write waits for this node to apply it, once the leader has applied the write.
+/// After the leader has applied a write, the reply to the client is held for at most this long, until this node has applied the
+/// write too.
 const OWN_APPLY_TIMEOUT_MS: u64 = 1_000;
 
 /// Values up to this total size are compressed in the request's own task, in less than a millisecond. Larger ones use a thread.
@@ -31,7 +32,8 @@ pub struct ReplicatedState {
     pub(crate) replica: Arc<Replica>,
     pub(crate) router: Arc<Router>,
     pub(crate) lag: Lag,
-    /// Batches the requests to the leader for the log index that a read must wait for.
+    /// Gets read indexes from the leader, with one request for a whole batch of reads. A read index is the log index that a read
+    /// must wait for.
     read_index: Rounds<(), u64>,
     /// Moves the compression of long values to blocking threads.
     offload: Offload,
@@ -65,8 +67,8 @@ impl ReplicatedState {
         Ok(self.run_at_index(&mut request, until).await?.1)
     }
 
-    /// Like [`Self::run`], and also returns the log index. It updates `request` to match what was logged, except that the values
-    /// in `request` stay uncompressed.
+    /// Like [`Self::run`], but also returns the write's log index. It sets the fields of `request` as they are logged, such as
+    /// the timestamp and the nonce. Only the values differ, because they stay uncompressed in `request`.
     pub(crate) async fn run_at_index(
         &self,
         request: &mut Request,
@@ -206,15 +208,15 @@ fn skips_confirmation() -> bool {
     false
 }
 
-/// Gets one read index from the leader for a batch of reads.
+/// Gets one read index from the leader for a batch of reads, and returns a copy of it for each read.
 async fn confirm_read_index(router: Arc<Router>, reads: Vec<()>) -> Result<Vec<u64>, KvError> {
     let asker = router.replica.vote_as_follower().await?;
     let request = ForwardRequest::ReadIndex(asker);
     match router.lead_or_forward(request, true, limits::REQUEST_TIMEOUT_MS).await {
         Ok(ForwardReply::ReadIndex(index)) => Ok(vec![index; reads.len()]),
         Ok(other) => panic!("a read index was answered with {other:?}"),
-        // A read changes nothing, so its outcome is never reported as unknown. Here that error means only that the leadership
-        // was not confirmed.
+        // A read changes nothing, so it must not fail with `OutcomeUnknown`. Here that error means only that the leadership was
+        // not confirmed, so report `NoQuorum` instead.
         Err(ClusterError::Kv(KvError::OutcomeUnknown { waited_ms })) => {
             router.replica.ensure_member()?;
             let reason = "the leader could not confirm with a majority that it still leads".to_owned();

@@ -74,7 +74,8 @@ impl Router {
         self.control.as_deref().filter(|_| request.is_control_call())
     }
 
-    /// Asks the leader on another node.
+    /// Makes one attempt to send `request` to `leader`, which is another node. The attempt ends with an unknown outcome if the
+    /// leader changes before it answers.
     async fn ask(
         &self,
         leader: NodeId,
@@ -87,9 +88,8 @@ impl Router {
         // changes.
         let deposed = async {
             consensus.deposed(raft, leader).await;
-            // If any leader was heard just now, the old leader may merely have transferred the leadership, and will still
-            // answer. Wait a little for that answer if the request cannot be sent again, because the request would fail without
-            // it.
+            // If a leader was heard recently, the old leader may be alive and have transferred the leadership, so it may still
+            // answer. A request that cannot be sent again would fail without that answer, so it waits a little longer.
             let timeout = Duration::from_millis(timings.election_timeout_min_ms);
             if !repeatable && consensus.last_heard().is_some_and(|silent| silent < timeout) {
                 tokio::time::sleep(timeout).await;

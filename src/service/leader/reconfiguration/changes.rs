@@ -18,8 +18,8 @@ pub(crate) struct Changes {
     pub(crate) replica: Arc<Replica>,
     pub(crate) leader: Arc<Leader>,
     pub(crate) operations: Operations,
-    /// Allows one membership change at a time. A change takes this lock before it records which members are to leave, and holds
-    /// it until it has ended.
+    /// Allows only one membership change at a time. A change takes this lock before it records which members are to leave, and
+    /// holds the lock until the change ends.
     pub(super) turn: tokio::sync::Mutex<()>,
 }
 
@@ -43,9 +43,11 @@ impl Changes {
         }
     }
 
-    /// Checks that `peer` answers with the expected identity, and then runs `add`, which adds it to the membership. If a
-    /// previously unknown peer ends up not being added, this node forgets it again. Otherwise the peer could still connect after
-    /// its ticket was revoked, because only a removal from the membership would end that, and it was never a member.
+    /// Checks that `peer` answers with the expected identity, and then runs `add`, which adds it to the membership.
+    ///
+    /// The check also allows `peer` to connect to this node. If `peer` was unknown before and is not added, that permission is
+    /// withdrawn here. Otherwise `peer` could keep connecting even after its ticket was revoked: only a removal from the
+    /// membership ends the permission, and `peer` never became a member.
     pub(crate) async fn introduce_and_add(
         &self,
         peer: &Peer,
@@ -66,8 +68,8 @@ impl Changes {
         added
     }
 
-    /// Whether the membership contains this node ID with this public key. It may do so even after adding the node returned an
-    /// error, if the node was added but did not catch up in time.
+    /// Whether the membership contains this node ID with this public key. This can be true even after adding the node returned
+    /// an error, because the node may have been added and then failed to catch up in time.
     fn has_member(&self, Peer { node_id, info }: &Peer) -> bool {
         observe::with_metrics(&self.replica.raft, |metrics| {
             let known = metrics.membership_config.get_node(node_id);

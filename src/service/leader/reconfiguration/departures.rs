@@ -23,7 +23,8 @@ use crate::unreadable;
 
 type Departures = BTreeMap<NodeId, Option<NodeId>>;
 
-/// Adds a learner, which may replace a member.
+/// Adds `new` as a learner. If `replaces` is set, it first records that `new` is to replace that member, so that any later
+/// leader can complete the replacement.
 pub(super) async fn add(
     admissions: &Admissions,
     new: Peer,
@@ -63,8 +64,8 @@ pub(super) async fn change(
     run_recorded(admissions, edit, Operation::Change(change.clone()), bound).await
 }
 
-/// Updates the departure records, so that any leader can complete `change` if it is interrupted. `voters` are
-/// the current voters.
+/// Edits `departures`, the records of which members are to leave, to match `change`. Any leader can then complete the change if
+/// it is interrupted. `voters` are the current voters.
 fn prepare(departures: &mut Departures, voters: &BTreeSet<NodeId>, change: &MembershipChange) {
     let after = change.voters_after(voters);
     let is_promoted = |new: &NodeId| after.contains(new) && !voters.contains(new);

@@ -1,6 +1,8 @@
-//! Admission of nodes, on the leader: join tickets, and what members report about themselves.
+//! Admits nodes to the cluster, on the leader. This module issues, redeems and revokes join tickets. It also records each
+//! member's data directory ID, start count and supported cluster version.
 //!
 //! # Invariants
+//!
 //! A join with an unknown ticket is refused without writing a log entry.
 
 use std::collections::BTreeMap;
@@ -29,9 +31,11 @@ pub(super) const JUST_ELECTED: &str =
 pub(crate) struct Admissions {
     pub(crate) replica: Arc<Replica>,
     pub(crate) changes: Arc<Changes>,
-    /// The records of machines, which the leader keeps in memory while the cluster version is below 4 and the state cannot store them.
+    /// The leader's in-memory records of machines, by public key. They are used only below cluster version 4, where the
+    /// replicated state cannot store these records.
     pub(super) unlogged: Mutex<BTreeMap<PublicKey, Machine>>,
-    /// Held from a decision to raise the cluster version until its entry is applied.
+    /// Serializes raises of the cluster version. It is held from the decision to raise the version until the log entry that does
+    /// so is applied.
     pub(super) version_lock: tokio::sync::Mutex<()>,
 }
 
@@ -109,13 +113,13 @@ impl Admissions {
         }
     }
 
-    /// Proposes an admission request, and waits until it is applied. The returned ID has a meaning only if
-    /// the request admits a node.
+    /// Proposes an `Admission` operation, and waits until it is applied. The returned node ID is meaningful only if the
+    /// operation admits a node.
     pub(crate) async fn propose(&self, admission: Admission) -> Attempt<NodeId> {
         let request =
             Request { accepted_at_ms: self.replica.reader.clock().now_ms(), ..Request::new(admission) };
-        // A new leader's cluster version may be outdated until it has applied an entry of its own term. Until then, a version
-        // that is too low leads to a retry instead of a refusal.
+        // A new leader may see an outdated cluster version until it has applied an entry of its own term. Until then, if the
+        // version seems too low for this request, have the request retried instead of refusing it.
         let is_current = self.has_applied_an_own_entry();
         let supported = self.replica.ensure_version(request.needs());
         if supported.is_err() && !is_current {

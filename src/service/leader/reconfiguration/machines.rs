@@ -37,8 +37,9 @@ impl Admissions {
         self.log(Machine::record(machines)).await
     }
 
-    /// Stores the records of `machines` before the reconciler changes the membership. Every member then knows which of these
-    /// machines are being removed automatically, and may therefore rejoin with their keys.
+    /// Stores the records of `machines` before the reconciler (the leader's loop that changes the membership) acts on them. The
+    /// records tell every member which of these machines are being removed automatically. Such machines may rejoin with their
+    /// keys.
     pub(crate) async fn release(&self, machines: Vec<(PublicKey, Machine)>) -> Result<(), ClusterError> {
         let reader = &self.replica.reader;
         let has_rows = self.replica.cluster_version()? >= ClusterVersion::FOURTH;
@@ -47,7 +48,7 @@ impl Admissions {
             if earlier.len() >= RELEASES_MAX_COUNT {
                 self.log(earlier[0].revoke()).await?;
             }
-            // The new record of an automatic removal must be later than all earlier ones of this node ID, even if a previous
+            // Give the new removal record a later timestamp than all earlier records of this node ID, even if a previous
             // leader's clock was ahead.
             let last = earlier.iter().rfind(|it| it.node_id == machine.node_id);
             let at_ms = reader.clock().now_ms().max(last.map_or(0, |last| last.at_ms.saturating_add(1)));
@@ -56,9 +57,11 @@ impl Admissions {
         self.record_machines(machines).await
     }
 
-    /// Revokes the records that would let `members` rejoin after an automatic removal. This has two effects: an operator's
-    /// removal locks out a member's key even if the reconciler had already begun to remove that member, and the reconciler does
-    /// not undo an operator's demotion.
+    /// Revokes the records that would let `members` rejoin after an automatic removal. This has two effects:
+    ///
+    /// - When an operator removes a member, its key is locked out, even if the leader had already begun to remove that member
+    ///   automatically.
+    /// - When an operator demotes a voter, the leader does not automatically undo the demotion.
     pub(super) async fn bar(&self, members: &BTreeSet<NodeId>) -> Result<(), ClusterError> {
         let membership =
             observe::with_metrics(&self.replica.raft, |metrics| metrics.membership_config.clone());

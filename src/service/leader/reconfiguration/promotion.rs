@@ -1,6 +1,7 @@
-//! Checks, before an operator's promotion of learners, that their reports show that they have applied the data and have disk space.
+//! Checks that learners are ready before an operator promotes them. Their status reports must show that they have applied the
+//! committed entries and have enough disk space.
 //!
-//! The membership change itself checks the learners' logs. That is the only check for a learner that sends no report.
+//! The membership change itself separately checks the learners' logs. For a learner that sends no report, that is the only check.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,15 +19,16 @@ use crate::replica::Replica;
 /// pause at most.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Returns how far the member `id` has applied the log, and its disk status, from its entry in `reports`. If that entry has no
-/// disk status, the status that the member last sent to the leader about its unhealthy disk is used.
+/// Returns the applied index and the disk status of member `id`, taken from `reports`. If its report has no disk status, this
+/// falls back to the last unhealthy-disk status that the member sent to the leader.
 pub(crate) fn condition(replica: &Replica, reports: &BTreeMap<NodeId, Report>, id: NodeId) -> Condition {
     let polled = reports.get(&id).map(|report| report.condition).unwrap_or_default();
     let disk = polled.disk.or_else(|| replica.disk_reports.unhealthy(std::time::Instant::now()).remove(&id));
     Condition { disk, ..polled }
 }
 
-/// Waits until the new voters have applied what is committed now, unless the change is forced.
+/// Waits until each learner that `change` promotes has applied all entries that are committed now. Fails if one lacks disk space
+/// or does not catch up in time. A forced change skips these checks.
 pub(super) async fn ensure_caught_up(
     admissions: &Admissions,
     change: &MembershipChange,

@@ -22,12 +22,13 @@ use crate::audit_line;
 use crate::replica::Replica;
 use crate::upgrade::Upgrade;
 
-/// How long `finalize` waits for the members' reports. Even a member that has just started can be asked within a second, once
-/// its control actor has connected.
+/// How long `finalize` waits for all members to report. This is enough even for a member that has just started: it can be asked
+/// within a second, once its control actor has connected.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 const ANSWER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Raises the cluster version if all members allow it, and the cluster is new or the time allowed for a downgrade has ended.
+/// Raises the cluster version if that is due. It is due when all members support a higher version, and either the cluster is new
+/// or the time allowed for a downgrade has ended.
 pub(crate) async fn raise(admissions: &Admissions) {
     if let Err(error) = raise_if_due(admissions).await {
         tracing::warn!("the cluster's version was not raised yet: {error}");
@@ -53,7 +54,7 @@ async fn raise_if_due(admissions: &Admissions) -> Result<(), ClusterError> {
     Ok(())
 }
 
-/// Raises the version at once, as far as all members allow.
+/// Raises the cluster version now to the highest version that all members allow, without waiting for the downgrade window to end.
 pub(super) async fn finalize(admissions: &Admissions) -> Result<FinalizedForm, ClusterError> {
     let until = Instant::now() + ANSWER_TIMEOUT;
     loop {
@@ -79,8 +80,8 @@ pub(super) async fn finalize(admissions: &Admissions) -> Result<FinalizedForm, C
     }
 }
 
-/// Asks all members for new reports. The result is empty if this node declares no downgrade settings, as in the simulation, because
-/// no task polls the members then.
+/// Asks all members for fresh status reports. Returns an empty map if this node has no downgrade settings (`rollback`), as in
+/// the simulation. In that case no task is running that could poll the members.
 pub(super) async fn poll_members(replica: &Replica) -> BTreeMap<NodeId, Report> {
     if replica.declarations.own().rollback.is_none() {
         return BTreeMap::new();
@@ -89,7 +90,7 @@ pub(super) async fn poll_members(replica: &Replica) -> BTreeMap<NodeId, Report> 
     views.filter_map(|view| Some((view.node_id, Report::from(view.report.as_ref()?)))).collect()
 }
 
-/// Refuses to finalize if the leader runs an older build, which may not understand the request.
+/// Refuses a request to finalize the upgrade if the leader runs an older build, because that build may not understand the request.
 pub(crate) fn ensure_leader_can_finalize(replica: &Replica) -> Result<(), ClusterError> {
     let upgrade = Upgrade::of(replica)?;
     match replica.route() {
@@ -105,8 +106,8 @@ async fn end_window(admissions: &Admissions, to: ClusterVersion, cause: &str) ->
     let detail = format!("from {} to {to}: {cause}", replica.cluster_version()?);
     let record = replica.audit_record("leader", "cluster version", &detail);
     propose(admissions, Op::Admission(Admission::raise_version(to)), record.clone()).await?;
-    // Check that the version has really risen. The entry that raises it has no effect if the log recorded a member with an older
-    // build just before.
+    // Check that the version has really risen. The entry that raises it has no effect if an entry just before it recorded that a
+    // member runs an older build.
     let after = Upgrade::of(replica)?;
     let (record, result) = if after.version >= to {
         tracing::info!("raised the cluster version to {to}, which all members support");

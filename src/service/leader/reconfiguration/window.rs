@@ -1,7 +1,8 @@
-//! Runs this member's timer of the downgrade window: the time after an upgrade in which members can still return to the old
-//! build (ADR 0031).
+//! Runs this member's timer for the downgrade window. That window is the time after an upgrade in which members can still return
+//! to the old build (ADR 0031).
 //!
 //! # Invariants
+//!
 //! The timer advances only while all members are recorded as upgraded. It uses the monotonic clock and never the time of day, so
 //! the window can end late but not early.
 
@@ -27,11 +28,13 @@ const POLL_MAX_INTERVAL: Duration = Duration::from_secs(5);
 const SAVE_MIN_INTERVAL: Duration = Duration::from_millis(250);
 const SAVE_MAX_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The most time that one tick adds to the downgrade timer. The monotonic clock of a virtual machine can jump when it is resumed.
+/// The most time that one tick adds to the downgrade window's timer. Without this cap, a jump of the monotonic clock could end
+/// the window early. Such a jump can happen when a virtual machine is resumed.
 const TICK_MAX_MS: u64 = 10_000;
 
-/// Advances and stores the downgrade window's timer until the cluster has the newest version of this build. On the leader, it
-/// also raises the cluster version when that is due.
+/// Advances and saves the timer for the downgrade window, the time after an upgrade in which members can still return to the old
+/// build. On the leader, it also raises the cluster version when that is due. It ends once the cluster version is the newest
+/// that this build supports.
 pub fn keep_time(services: Services, metadata: Metadata) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let replica = &services.replica;
@@ -74,7 +77,8 @@ pub fn keep_time(services: Services, metadata: Metadata) -> BoxFuture<'static, (
     })
 }
 
-/// Advances the timer, merges the other members' timers into it, and publishes it in this node's reports.
+/// Advances this member's timer for the downgrade window, and merges the other members' timers into it. Publishes the result in
+/// this node's reports, and returns it.
 async fn tick(services: &Services, counted_at: &mut Option<Instant>) -> Result<WindowTimer, KvError> {
     let Services { replica, state, .. } = services;
     let before = counted_at.take();

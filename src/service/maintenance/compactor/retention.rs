@@ -1,13 +1,14 @@
-//! Decides which history the automatic compaction discards by default.
+//! The default policy that decides which history the automatic compaction discards.
 //!
-//! The age of a revision comes from no stored timestamp. It counts from when this process first saw the revision applied, on the
-//! monotonic clock. That is never before the revision was written. So after a restart, or on a node that lagged, history can
-//! look younger than it is, but never older.
+//! A revision's age does not come from a stored timestamp. It is measured on the monotonic clock, from when this process first
+//! saw the revision applied. That is never earlier than when the revision was written. So after a restart, or on a node that
+//! lagged, history can look younger than it is, but never older.
 //!
 //! # Invariants
-//! - Unless a disk is short of space, a revision stays readable for `min_age` after it was the newest one.
-//! - History older than `min_age` is compacted once the whole history exceeds `HISTORY_DEFAULT_REVISIONS` by a tenth, or the
-//!   part older than `min_age` exceeds `OLD_MAX_BYTES` by a tenth.
+//!
+//! - Unless a disk is short of space, a revision stays readable for `min_age` after it stopped being the newest one.
+//! - History older than `min_age` is compacted in two cases: the whole history exceeds `HISTORY_DEFAULT_REVISIONS` by a tenth,
+//!   or the part older than `min_age` exceeds `OLD_MAX_BYTES` by a tenth.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -19,34 +20,37 @@ use tokio::time::Instant;
 
 use super::CHECK_INTERVAL_MS;
 
-/// The most samples that are kept, each a revision and the time when it was first seen. If `min_age` is long, some periodic
-/// checks add no sample, to stay within this number.
+/// The most samples that are kept to track the age of revisions. A sample is a revision and the time when it was first seen. If
+/// `min_age` is long, samples are taken less often to stay within this number.
 const SAMPLES_MAX_COUNT: u32 = 4_096;
 
 /// The most bytes of overwritten and deleted values that are kept in history older than `min_age`. They are limited because
 /// every snapshot copies them.
 const OLD_MAX_BYTES: u64 = 256 * 1024 * 1024;
 
-/// While a disk is short of space, the history is limited to that disk's reserve divided by this number.
+/// While a disk is short of space, the history's size in bytes is limited to that disk's reserve divided by this number. The
+/// reserve is the space that the disk keeps free for deletes and compaction.
 const SHORT_DISK_RESERVE_DIVISOR: u64 = 4;
 
-/// The measured sizes of consecutive revisions are summed into chunks of at least this size, so that a few hundred sums suffice.
+/// The history's size is tracked per chunk of consecutive revisions. Each chunk covers at least this many bytes, so that a few
+/// hundred chunks suffice.
 const CHUNK_MIN_BYTES: u64 = 512 * 1024;
 
-/// The revisions that can be read.
+/// The range of revisions that can still be read: from the compacted revision to the newest one.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Extent {
     pub(super) newest: Revision,
     pub(super) compacted: Revision,
 }
 
-/// The revision to compact at in order to keep `keep` revisions, or `None` unless the history exceeds that number by more than 10%.
+/// Returns the revision at which to compact so that `keep` revisions remain. Returns `None` if the history is no more than 10%
+/// longer than `keep`.
 pub(super) fn over_count(Extent { newest, compacted }: Extent, keep: u64) -> Option<Revision> {
     (newest.0.saturating_sub(compacted.0) > keep + keep / 10).then(|| Revision(newest.0 - keep))
 }
 
-/// The most bytes of history to keep. `short_disk_reserve` is set while a disk is short of space, to the bytes that this disk
-/// keeps free for deletes and compaction.
+/// Returns the most bytes of history to keep. If a disk is short of space, pass its reserve (the bytes that it keeps free for
+/// deletes and compaction) as `short_disk_reserve`. That can lower the limit.
 pub(super) fn max_bytes(short_disk_reserve: Option<u64>) -> u64 {
     short_disk_reserve
         .map_or(OLD_MAX_BYTES, |reserve| OLD_MAX_BYTES.min(reserve / SHORT_DISK_RESERVE_DIVISOR))
@@ -59,7 +63,7 @@ pub(super) struct Retention {
     /// Samples from the last `min_age`, the oldest first. Each is a time and the revision that was the newest then. Each
     /// periodic check adds at most one.
     recent: VecDeque<(Instant, Revision)>,
-    /// A revision that existed `min_age` ago.
+    /// The newest revision that is known to be at least `min_age` old.
     old: Revision,
     sizes: Option<Sizes>,
 }
@@ -101,8 +105,8 @@ impl Retention {
         // Do not measure the size of revisions that the limit on the number of revisions discards anyway.
         let start = HistoryCursor::after(by_count.max(extent.compacted));
         let end = HistoryCursor::after(limit);
-        // Reuse the sizes measured by earlier checks only if that measuring stopped between `start` and `end`. For example, it
-        // went past `end`, into recent history, if a disk was short of space then.
+        // Reuse the sizes from earlier checks only if their measuring stopped between `start` and `end`. It may have stopped
+        // elsewhere: for example, while a disk was short of space, it went past `end` into recent history.
         let sizes = self.sizes.take().filter(|sizes| (start..=end).contains(&sizes.measured));
         let sizes = self.sizes.insert(sizes.unwrap_or_else(|| Sizes::starting_at(start)));
         sizes.forget_up_to(start.revision());
@@ -121,8 +125,8 @@ impl Retention {
 /// The measured sizes of the history: how many bytes a compaction at various revisions would free.
 struct Sizes {
     measured: HistoryCursor,
-    /// Revisions at which to compact, the oldest first. Each comes with the additional bytes that compacting there frees,
-    /// compared with compacting at the previous listed revision.
+    /// Candidate revisions to compact at, oldest first. Each is paired with the extra bytes that compacting there would free,
+    /// compared with the previous candidate.
     chunks: VecDeque<(Revision, u64)>,
     /// The revision at which a compaction brings the measured history back within its limit in bytes.
     over: Revision,

@@ -1,9 +1,10 @@
-//! Aborts a restore or an import whose caller is gone, so that the keys uploaded so far do not occupy every member's disk.
+//! Aborts a restore or an import that its client has abandoned, so that the keys uploaded so far do not occupy every member's disk.
 //!
 //! # Invariants
-//! - Every member measures the idle time, so a change of leader does not restart it.
-//! - Time without a leader does not count, because the caller cannot send anything then.
-//! - The abort names its restore, so it has no effect on one that was committed or begun meanwhile.
+//!
+//! - Every member measures how long the restore has been idle, so a change of leader does not reset that time.
+//! - Time without a leader does not count, because the client cannot send anything then.
+//! - An abort carries the ID of its restore. So it has no effect if that restore was committed meanwhile, or another one has begun.
 
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ pub const RESTORE_IDLE_TIMEOUT_S: u64 = 600;
 /// Pause between two checks of a restore's progress. Each check that finds no change adds this much to the restore's idle time.
 const RESTORE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Aborts each restore that uploads no data for `timeout`, while this node leads. Runs until it is dropped.
+/// While this node leads, aborts any restore that has uploaded no data for `timeout`. Runs until this future is dropped.
 pub fn abort_when_idle(services: Services, timeout: Duration) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let replica = &services.replica;
@@ -47,7 +48,8 @@ pub fn abort_when_idle(services: Services, timeout: Duration) -> BoxFuture<'stat
 
 async fn abort(services: &Services, idle: StagedRestore, timeout: Duration) -> Result<(), KvError> {
     let Services { replica, state, audit, .. } = services;
-    // A new leader may not have applied the latest chunks yet.
+    // Catch up and check the restore's progress again before aborting it. A new leader may not have applied the latest uploaded
+    // chunks yet.
     state.catch_up().await?;
     if replica.reader.staged_restore().await.map_err(unreadable)? != Some(idle) {
         return Ok(());

@@ -27,7 +27,7 @@ use crate::{millis, stopping, unreadable};
 /// and still be applied.
 const PURGE_ATTEMPTS_MAX_COUNT: usize = 20;
 
-/// Pause before the defragmentation is tried again, while another task is copying the state's file.
+/// Pause before retrying a defragmentation that could not start because another task was copying the state file.
 const BUSY_RETRY_MS: u64 = 1_000;
 
 /// The timeout for making a snapshot of an empty state; a larger state gets more time. A timeout is needed because Raft silently
@@ -38,13 +38,14 @@ const SNAPSHOT_MIN_TIMEOUT_MS: u64 = 60_000;
 /// is slower than any working disk.
 const SNAPSHOT_BYTES_PER_MS: u64 = 1_000;
 
-/// How long to wait for Raft to purge the log. Raft defers the purge of entries that it is still sending to a follower.
+/// How long a defragmentation waits for Raft to purge the log. The wait is limited because Raft defers the purge of entries that
+/// it is still sending to a follower.
 const LOG_PURGE_WAIT_MS: u64 = 5_000;
 
-/// Why disk space was not returned, or not all of it.
+/// Why a defragmentation failed, entirely or in part.
 #[derive(Debug, thiserror::Error)]
 pub enum DefragmentError {
-    /// The node stops, or its disk hangs.
+    /// The node is stopping, or its disk hangs.
     #[error(transparent)]
     Node(#[from] KvError),
     /// The compacted history could not be deleted, which needs a quorum.
@@ -53,7 +54,7 @@ pub enum DefragmentError {
     /// The state's file could not be replaced with a smaller one.
     #[error("state.redb was not defragmented: {0}")]
     Shrink(#[from] DefragError),
-    /// The state's file is smaller, but the log and the snapshot are not.
+    /// The state file was defragmented, but no new snapshot could be made. So the log and the old snapshot still take their space.
     #[error(
         "state.redb was defragmented, but the log was not shortened, because no snapshot could be made: {0}"
     )]
@@ -76,7 +77,7 @@ impl Defragmenter {
         Box::pin(async move {
             let steps = async {
                 self.purge_here().await.map_err(DefragmentError::Purge)?;
-                // Purging the log needs no disk space, and frees some for the defragmented copy of the state's file.
+                // Purge the log first. That needs no disk space, and frees some for the defragmented copy of the state file.
                 self.purge_covered_log().await?;
                 self.shrink_state().await?;
                 self.renew_snapshot().await.map_err(DefragmentError::Snapshot)?;
@@ -163,7 +164,8 @@ fn snapshot_index(metrics: &Metrics) -> Option<u64> {
     metrics.snapshot.as_ref().map(|last| last.index())
 }
 
-/// The last entry that the snapshot covers and that, if this node leads, all members have.
+/// Returns the highest log index that may be purged. It is the snapshot's last index, or on a leader the last index that all
+/// members have, if that is lower.
 fn purgeable_index(metrics: &Metrics) -> Option<u64> {
     let matched = metrics.replication.iter().flat_map(|members| members.values());
     matched.map(|last| last.as_ref().map(|last| last.index())).fold(snapshot_index(metrics), Ord::min)

@@ -23,10 +23,12 @@ use tokio::task::JoinHandle;
 
 use crate::Services;
 
-/// Time without a slow fsync before the node logs that its disk is healthy again. A slow disk looks healthy between two fsyncs.
+/// After a slow fsync, the node waits this long without another one before it logs that its disk is healthy again. The delay is
+/// needed because a slow disk looks healthy between two fsyncs.
 const SLOW_REMEMBERED: Duration = Duration::from_secs(30);
 
-/// Checks the disk periodically. Runs until it is dropped.
+/// Checks this node's disk periodically, and publishes its metrics. If the disk is unhealthy, it reports that to the leader, or
+/// tries to transfer this node's leadership. Runs until this future is dropped.
 pub fn watch(services: Services) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut watch = Watch::new(Instant::now());
@@ -48,9 +50,10 @@ pub fn watch(services: Services) -> BoxFuture<'static, ()> {
     })
 }
 
-/// A guard that tells `SyncMonitor`, when dropped, that this task's heartbeats have ended. `SyncMonitor` uses the heartbeats to
-/// distinguish a hanging disk from a paused process. After the drop it counts all time as running time, so that it still notices
-/// a disk that hangs while the node stops.
+/// A drop guard that tells `SyncMonitor` that the disk monitor task has stopped sending heartbeats.
+///
+/// `SyncMonitor` uses those heartbeats to distinguish a hanging disk from a paused process. After the drop, it assumes that the
+/// process is never paused. That way it still notices a disk that hangs while the node shuts down.
 struct Heartbeats<'a>(&'a SyncMonitor);
 
 impl Drop for Heartbeats<'_> {
@@ -109,7 +112,8 @@ impl Watch {
         }
     }
 
-    /// Records the disk's state. Returns the previous state if it has changed.
+    /// Records the disk's state, and returns the previous state if it has changed. A change from `Slow` to `Well` is ignored
+    /// until the disk has not been slow for `SLOW_REMEMBERED`.
     fn note(&mut self, state: DiskState, now: Instant) -> Option<DiskState> {
         if (self.last, state) == (DiskState::Slow, DiskState::Well) && now - self.last_seen < SLOW_REMEMBERED
         {

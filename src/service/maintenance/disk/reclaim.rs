@@ -1,12 +1,13 @@
-//! Frees space automatically while this node's disk is too full for new data.
+//! Frees disk space automatically while this node's disk is too full for new data.
 //!
-//! Deleted and compacted keys leave free pages in the state's file, and entries that a snapshot covers stay
-//! in the log for a while. This module frees both, so that writes resume without an operator.
+//! Two things waste space: free pages that deleted and compacted keys leave in the state file, and log entries that a snapshot
+//! already covers. This module frees both, so that writes resume without an operator.
 //!
 //! # Invariants
+//!
 //! - Nothing is done while the disk has space for data.
-//! - One attempt is made when the disk becomes full, up to two for each later compaction, and one when a
-//!   restore ends. The pause after an attempt is `RECLAIM_PAUSE_FACTOR` times as long as the attempt.
+//! - One attempt is made when the disk becomes full, up to two for each later compaction, and one when a restore ends. The pause
+//!   after an attempt is `RECLAIM_PAUSE_FACTOR` times as long as the attempt.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,15 +21,15 @@ use futures::future::BoxFuture;
 
 use crate::replica::Replica;
 
-/// How long to wait for the snapshot that allows the log on a full disk to be purged. If the snapshot takes longer, the next
-/// attempt to free space uses it.
+/// How long an attempt to free disk space waits for a new snapshot, after which more of the log can be purged. If the snapshot
+/// takes longer, the next attempt does that purge.
 const RECLAIM_SNAPSHOT_WAIT_MS: u64 = 10_000;
 
 /// Pause after an attempt to free space, as a multiple of the time that the attempt took. An attempt reads
 /// all of the state, and other requests need the disk.
 const RECLAIM_PAUSE_FACTOR: u32 = 4;
 
-/// Frees space whenever the disk is full. Runs until it is dropped.
+/// Frees disk space whenever the disk is full, by purging the log and defragmenting the state. Runs until this future is dropped.
 pub fn free_space_when_full(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut ticks = aspen_raft::ticks::every(Duration::from_millis(DISK_WATCH_INTERVAL_MS));
@@ -39,10 +40,12 @@ pub fn free_space_when_full(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
                 tried = None;
                 continue;
             }
-            // A compaction frees space only once its history is purged, so the end of the purge calls for another attempt.
+            // Make another attempt after each compaction, and again when its history has been purged. The compaction frees space
+            // only after that purge.
             let compacted =
                 (replica.reader.compacted_revision(), replica.reader.is_purged().await.unwrap_or(false));
-            // An aborted restore frees the space of the keys that it had uploaded.
+            // Also make another attempt when the restore in progress changes, because an aborted restore frees the space of its
+            // uploaded keys.
             let restore = replica.reader.staged_restore().await.ok().flatten().map(|staged| staged.id);
             if tried == Some((compacted, restore)) {
                 continue;
@@ -77,7 +80,7 @@ async fn free_space(replica: &Replica) {
         return;
     }
     let made = snapshot_up_to(&replica.raft, replica.reader.applied_index());
-    // An error is ignored here: if Raft has stopped, its actor reports why.
+    // Ignore a failure or a timeout of the snapshot. If Raft has stopped, the Raft actor reports why.
     if let Ok(Ok(_)) = tokio::time::timeout(Duration::from_millis(RECLAIM_SNAPSHOT_WAIT_MS), made).await {
         purge_log(replica).await;
     }

@@ -17,28 +17,28 @@ use super::count_step;
 use crate::leader::reconfiguration::applications::Pending;
 use crate::{Services, unreadable};
 
-/// How long the leader's findings for `aspen doctor` show a waiting machine after its last request for a node ID. A machine that
-/// still waits asks several times in this period.
+/// How long `aspen doctor` keeps showing a machine as waiting after its last request for a node ID. A machine that is still
+/// waiting repeats its request several times within this period.
 const REPORTED_FOR: Duration = Duration::from_secs(15);
 
-/// Lifetime of the join ticket that the leader issues to an admitted machine, for a secret which that machine has generated. It
-/// is long enough to outlast a change of leader.
+/// Lifetime of the join ticket that the leader issues when it admits a machine without one. The machine itself has generated the
+/// ticket's secret. The lifetime is long enough to outlast a change of leader.
 const TICKET_TTL_MS: u64 = 60_000;
 
 /// What a leader remembers about the machines that have asked for new node IDs.
 #[derive(Default)]
 pub(super) struct Applicants {
     waiting: BTreeMap<PublicKey, (Finding, Instant)>,
-    /// The node IDs in the configured member lists that were never assigned. They are remembered here because machines join in
-    /// any order, and the replicated state records only the highest assigned ID.
+    /// The node IDs that appear in the configured member lists but were never assigned. The replicated state records only the
+    /// highest assigned ID. Machines join in any order, so lower IDs may still be free, and this set remembers them.
     unused: BTreeSet<NodeId>,
     /// The nodes that this leader has admitted because the configured member lists named them. See [`View::admitted_by_list`].
     pub by_list: BTreeSet<NodeId>,
 }
 
 impl Applicants {
-    /// Answers the requests for node IDs that can be decided now, and queues the others for the next round. Returns the step
-    /// that the first queued request is waiting for, such as the removal of the machine's old ID.
+    /// Answers the requests for node IDs that can be decided now, and queues the others for the next round. Returns the
+    /// membership change that the first queued request needs first, such as the removal of the machine's old ID.
     pub async fn decide(
         &mut self,
         services: &Services,
@@ -157,15 +157,16 @@ async fn dossier(services: &Services, view: &View, call: &ApplyCall) -> Result<D
     })
 }
 
-/// Whether this leader's history lacks an entry that the applicant has committed.
+/// Whether the machine that asks for a node ID has committed an entry that is missing from this leader's history.
 async fn has_diverged(services: &Services, call: &ApplyCall) -> Result<bool, KvError> {
     let Some(position) = call.committed() else { return Ok(false) };
     let guard = services.replica.peers.guard().expect("a node that takes applications has a guard");
     Ok(guard.history().relation(&position).await.map_err(unreadable)? != Relation::Contains)
 }
 
-/// Whether this leader has committed every entry of an applicant that is considered diverged, which is checked by comparing log
-/// hashes. The result is false if this leader has purged the entry to compare, because it then has no hash for it.
+/// Whether a machine that is considered diverged actually has the same history as this leader. That is so if this leader has
+/// applied the machine's last entry, and the log hashes at that entry match. Returns false if this leader has purged that entry,
+/// because it then has no hash to compare.
 async fn has_same_history(services: &Services, call: &ApplyCall) -> Result<bool, KvError> {
     let applied = services.replica.reader.applied_index();
     let Some(end) = call.whole_history().filter(|end| Some(end.log_id.index) <= applied) else {
