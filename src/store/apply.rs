@@ -50,7 +50,7 @@ pub use members::FORMER_MEMBERS_MAX_COUNT;
 pub(crate) use restore::with_chunk;
 pub(crate) use sessions::Seen;
 
-/// The gap between the revision of restored keys and the higher of the store's and the backup's revisions.
+/// A restore gives its keys a revision this far above the store's or the backup's revision, whichever is higher.
 ///
 /// No revision that a client has seen may be used again. A gap is needed because the backup's cluster kept writing after the
 /// backup was made, and this store keeps writing until the restore is committed. A billion revisions last for days at any write
@@ -60,8 +60,8 @@ pub(crate) const RESTORE_REVISION_GAP: u64 = 1_000_000_000;
 /// The most changes that one purge request deletes from the compacted history. The leader sends as many requests as are needed.
 pub const COMPACT_STEP_MAX_RECORDS: usize = 1_000;
 
-/// From cluster version 2 on, a purge request also ends once it has read this many bytes of changes, because other writes wait
-/// meanwhile.
+/// The most bytes of changes that one purge request reads, from cluster version 2 on. The limit keeps a purge short, because
+/// other writes wait while it is applied.
 const COMPACT_STEP_MAX_BYTES: usize = 16 * 1024 * 1024;
 
 /// Applies requests to the tables, one after the other.
@@ -77,7 +77,7 @@ pub(crate) struct Applier<'t> {
     original_bytes: u64,
 }
 
-/// The state of an applier before a request, to which it can return.
+/// A savepoint taken before a request, with which `Applier::roll_back` can undo that request.
 pub(crate) struct ApplierSavepoint {
     savepoint: Savepoint,
     head: Head,
@@ -131,7 +131,7 @@ impl<'t> Applier<'t> {
     }
 
     /// Applies a request. The inner result, `Answer`, is the reply or refusal for the client, and is the same on every replica.
-    /// An outer error means that the store is broken.
+    /// An outer error means that the tables could not be read or changed.
     pub(crate) fn apply(&mut self, request: &Request) -> Result<Answer, StateError> {
         let auth = self.head.auth;
         let checks_permissions = auth.is_enabled || request.is_of_client;
@@ -147,7 +147,8 @@ impl<'t> Applier<'t> {
         }
     }
 
-    /// Writes the head (the revisions and counters) back to the tables, which are inconsistent until then.
+    /// Writes the head (the revisions and counters) back to the tables, which are inconsistent until then. Returns the head and
+    /// the lease changes that were applied.
     pub(crate) fn finish(self) -> (Head, Vec<LeaseChange>) {
         self.head.store(self.tables);
         (self.head, self.leases)
@@ -171,8 +172,8 @@ impl<'t> Applier<'t> {
                 let max_bytes = if request.follows_version_2 { COMPACT_STEP_MAX_BYTES } else { usize::MAX };
                 self.purge(max_bytes).map(reply::Outcome::HistoryPurge).map_err(Failure::from)
             }
-            // A restore step may replace tables, which cannot be undone if it fails halfway. So if the caller must not block on
-            // the disk, fail before the step begins.
+            // Fail before a restore step begins if this caller must not block on the disk. The step may replace tables, so it
+            // could not be undone if it needed the disk halfway through.
             Op::Restore(_) if !self.tables.has_disk() => return Err(StateError::NotInMemory),
             Op::Restore(step) => return self.restore(step, request),
             Op::LeaseGrant(grant) => self.grant_lease(grant).map(reply::Outcome::LeaseGrant),

@@ -1,4 +1,4 @@
-//! What the log and the state share on disk: the file system, redb, checksummed records, syncs and throttles.
+//! The disk code that the Raft log and the state database share: file system access, redb, checksummed records, syncs and throttling.
 
 pub(crate) mod background;
 pub mod corruption;

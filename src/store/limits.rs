@@ -4,9 +4,9 @@
 /// keeps redb from reusing old pages meanwhile.
 pub const SCRUB_STEP_MAX_BYTES: usize = 1024 * 1024;
 
-/// A step of the scrub ends after this time, even if it has not read all of its bytes. On a slow disk, reading a mebibyte can
-/// take a long time.
+/// The time limit for one step of the scrub (the background check of the disk). The step ends then even if it has read less than
+/// `SCRUB_STEP_MAX_BYTES`, which can take long to read on a slow disk.
 pub(crate) const SCRUB_STEP_MAX_MS: u64 = 100;
 
-/// The most findings of corruption that are listed for one file. The first few show what happened.
+/// The most corruption findings that verifying one file reports. The first few are enough to show what happened.
 pub(crate) const VERIFY_FINDINGS_MAX_COUNT: usize = 100;

@@ -1,12 +1,15 @@
 //! Divides a node's memory limit between its storage and the budgets for serving clients.
 //!
-//! The process and its storage get a fixed part. The budgets for request bodies, decoded operations and replies each get a share
-//! of the remainder, up to a maximum. All that is left is for the connections, calls and watches that clients keep open.
+//! The memory for the process itself and for storage is set aside first. The budgets for request bodies, decoded operations and
+//! replies each get a share of the remainder, up to a maximum. The rest is for the connections, calls and watches that clients
+//! keep open.
 //!
 //! # Invariants
-//! - The parts add up to the limit, for every limit from [`MEMORY_MIN_BYTES`] on.
-//! - No size changes what a committed request does, so members may have different sizes.
-//! - A request or reply that is larger than its budget is served alone, from [`MemorySizes::headroom_bytes`].
+//!
+//! - The parts add up to the limit, for every limit of at least [`MEMORY_MIN_BYTES`].
+//! - No size affects the result of a committed request, so members may have different sizes.
+//! - A request or reply that is larger than its whole budget is served alone, using the extra memory of
+//!   [`MemorySizes::headroom_bytes`].
 
 #![expect(clippy::cast_possible_truncation, reason = "a node runs only on 64-bit machines")]
 
@@ -14,13 +17,14 @@ pub mod fair_queue;
 
 use aspen_model::limits;
 
-/// The memory limit from which the storage's queues have their full size. At this limit, the state's cache has 128 MiB.
+/// The memory limit at and above which the storage's queues have their full size. At exactly this limit, the state's cache gets
+/// 128 MiB.
 pub const AMPLE_BYTES: u64 = 1024 * 1024 * 1024;
 
-/// The least memory for a node under load. A lower limit gets the same sizes as this one.
+/// The least memory that a node needs under load. A lower configured limit is treated as this one.
 pub const MEMORY_MIN_BYTES: u64 = 96 * 1024 * 1024;
 
-/// The memory limit at and above which all limits on requests and the state's cache have their full size.
+/// The memory limit at and above which the request limits and the state's cache have their maximum size.
 const VAST_BYTES: u64 = 4 * AMPLE_BYTES;
 
 /// The largest memory limit that is divided among the components. A higher limit gets the same sizes as this one.
@@ -30,11 +34,11 @@ const MEMORY_MAX_BYTES: u64 = 32 * AMPLE_BYTES;
 /// low memory use.
 const SCARCE_BYTES: u64 = 256 * 1024 * 1024;
 
-/// What the process takes by itself: its heap, its stacks, its connections to peers and the code that it runs.
+/// The memory set aside for the process's baseline use: its heap, stacks, peer connections and executable code.
 const PROCESS_BYTES: usize = 28 * 1024 * 1024;
 
-/// `scaled` shrinks the storage's caches and queues along a straight line that would reach zero at this memory limit. No node
-/// gets that far, because lower limits than `MEMORY_MIN_BYTES` are raised to it.
+/// The memory limit at which the linear formula in `scaled` would shrink the storage's caches and queues to zero. That never
+/// happens, because any limit below `MEMORY_MIN_BYTES` is first raised to that minimum.
 const NO_STORAGE_BYTES: u64 = 48 * 1024 * 1024;
 
 const STATE_CACHE_BYTES: usize = 128 * 1024 * 1024;
@@ -61,15 +65,16 @@ const VAST_STREAM_WINDOW_BYTES: usize = 496 * 1024;
 
 const _: () = assert!(limits::APPEND_BATCH_MAX_BYTES < LOG_TAIL_MAX_BYTES);
 
-/// The most that each component of a node may hold.
+/// The memory budgets and related limits of a node's components, derived from the node's total memory limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemorySizes {
     /// The state's page cache, which includes redb's write buffer.
     pub cache_bytes: usize,
     /// Memory for the changes since the last checkpoint. At this size, applying entries waits for a checkpoint.
     pub unsaved_bytes: usize,
-    /// Once the changes of a single write take this much memory, its further changes go to a temporary file. Such a write takes
-    /// up to three times this size: once each for its first changes, for its latest changes, and for the cache of that file.
+    /// Once the changes of a single write take this much memory, its further changes go to a temporary file. Such a write can
+    /// use three times this much memory: one share for its first changes, one for its latest changes, and one for the temporary
+    /// file's cache.
     pub spill_threshold_bytes: usize,
     /// Memory for caching the newest log entries, so that replicating and applying them needs no disk read.
     pub log_tail_bytes: usize,
@@ -78,9 +83,10 @@ pub struct MemorySizes {
     pub log_queue_bytes: usize,
     /// The most bytes of entries in one read of the log or in one append. A single entry may be larger.
     pub log_batch_bytes: usize,
-    /// The number of leases in the cluster beyond which this node proposes no further lease grant.
+    /// This node refuses to grant a new lease once the cluster has this many.
     pub leases_count: usize,
-    /// Memory outside all budgets. It is for one request that exceeds its budget, and for the allocator's fragmentation.
+    /// Spare memory that belongs to no budget. It covers one request that is larger than its whole budget, and the allocator's
+    /// fragmentation.
     pub headroom_bytes: usize,
     /// The memory budget for the bodies of requests in flight.
     pub input_bytes: usize,
@@ -92,7 +98,7 @@ pub struct MemorySizes {
     pub watch_events_bytes: usize,
     /// The memory budget for open connections, calls, watches and their buffers.
     pub open_bytes: usize,
-    /// The most small writes in flight. Other small requests have a limit of the same size.
+    /// The most small write requests that may be in flight at once. Other small requests have a separate limit of the same size.
     pub requests_count: usize,
     /// The HTTP/2 stream window: the bytes of a request's body that a client may send before the node reads them.
     pub stream_window_bytes: usize,
@@ -111,9 +117,9 @@ impl MemorySizes {
             MEMORY_MAX_BYTES.. => MEMORY_MAX_BYTES,
             _ => limit_bytes,
         } as usize;
-        // From a limit of 2 GiB on, the state's cache gets a sixteenth of the limit, so that the keys of a large range read fit
-        // into it. It is capped at 256 MiB for two reasons. Writes alone fill a cache of any size, and after defragmentations
-        // the allocator can retain eight times the cache's size.
+        // From a memory limit of 2 GiB on, the state's cache gets a sixteenth of the limit, so that the keys of a large range
+        // read fit into it. The cache is capped at 256 MiB, because a larger one is costly. Writes alone fill a cache of any
+        // size, and after defragmentations the allocator can retain eight times the cache's size.
         let extra_cache_bytes = (at_most(limit, VAST_BYTES as usize) / 16).saturating_sub(STATE_CACHE_BYTES);
         let cache_bytes = scaled(STATE_CACHE_BYTES, limit) + extra_cache_bytes;
         let unsaved_bytes = scaled(UNSAVED_MAX_BYTES, limit);
@@ -121,12 +127,12 @@ impl MemorySizes {
         let log_queue_bytes = scaled(LOG_QUEUE_MAX_BYTES, limit);
         let log_batch_bytes = scaled(limits::APPEND_BATCH_MAX_BYTES, limit);
         let leases_count = scaled(limits::LEASES_MAX_COUNT as usize, limit);
-        // The threshold at which a write's changes move to a temporary file rises with very high limits. With 16 GiB, deleting a
-        // million keys stays in memory, and so delays other writes less.
+        // With a memory limit above `VAST_BYTES`, a write may keep more changes in memory before they go to a temporary file.
+        // With 16 GiB, a delete of a million keys stays in memory, and so delays other writes less.
         let spill_threshold_bytes = unsaved_bytes / 6 + limit.saturating_sub(VAST_BYTES as usize) / 16;
         let headroom_bytes = limit / 16;
-        // The budget for watch events gets an extra share, which reaches 10 MiB at a limit of 256 MiB. So a few slow watchers of
-        // maximum-size values do not use up the budget of all others.
+        // Besides 1/32 of the memory limit, watch events get an extra share that grows to 10 MiB at a limit of 256 MiB. The
+        // extra share keeps a few slow watchers of maximum-size values from using up the budget that all watchers share.
         let watch_events_bytes =
             limit / 32 + (at_most(limit, SCARCE_BYTES as usize) - MEMORY_MIN_BYTES as usize) / 16;
 

@@ -1,9 +1,10 @@
 //! The identity of a data directory: its node, its cluster and the peers that it has known.
 //!
-//! A directory's node ID and key are permanent, and its cluster ID is adopted once. A directory must never be opened as another
-//! node, because its votes and its log would then count for that node.
+//! A directory's node ID and public key are permanent, and its cluster ID is set once. A directory must never be opened under
+//! another node's identity, because its votes and its log would then count for that node.
 //!
 //! # Invariants
+//!
 //! - Each change is on disk before its call returns. Calls block for one small transaction.
 //! - At most `PEERS_MAX_COUNT` peers are kept.
 //! - The format version of the whole directory is stored here. A newer format is refused.
@@ -37,19 +38,21 @@ use crate::files::db::{self, OpenDatabaseError, guarded};
 use crate::files::disk::{Disk, METADATA_FILE, RealDisk};
 use crate::files::format::record;
 
-/// Page cache of a database that fits into a few pages.
+/// The page cache size for the metadata database. It is small, because that database has only a few pages.
 pub const METADATA_CACHE_BYTES: usize = 1024 * 1024;
 
 /// The most peers that are stored. It is far more than any cluster has, and keeps unknown peers from filling the disk.
 pub const PEERS_MAX_COUNT: usize = 1_024;
 
-/// The number of recent starts whose random boot IDs are stored. Each handshake with a peer carries them all.
+/// How many boot IDs are stored. A boot ID is a random number that identifies one start of the node, and the most recent ones
+/// are kept. Each handshake with a peer carries them all.
 const BOOTS_MAX_COUNT: usize = 256;
 
 /// The format number of a data directory that this build creates or migrates.
 ///
-/// Releases 0.1.0 and 0.1.1 both wrote the number 1. A directory of 0.1.0 is migrated ([`crate::apply::legacy`]). A directory of
-/// 0.1.1 keeps the number 1, so that a downgrade stays possible until the cluster's version rises.
+/// Releases 0.1.0 and 0.1.1 both wrote the number 1. A directory from 0.1.0 is migrated to this format
+/// ([`crate::apply::legacy`]). A directory from 0.1.1 keeps the number 1, so that the node can still be downgraded until the
+/// cluster version is raised.
 const FORMAT: u32 = 2;
 
 /// Maps each of the keys below to a value with a checksum. Must stay stable.
@@ -69,7 +72,8 @@ const INCARNATION: &str = "incarnation";
 const CLUSTER_ID: &str = "cluster_id";
 /// The key of the known peers, a list of `(NodeId, NodeInfo)`. Must stay stable.
 const PEERS: &str = "peers";
-/// The key of a list with the `PublicKey` of each past or present member, the least recent first. Must stay stable.
+/// The key of a list with the `PublicKey` of each past or present cluster member. The least recent member comes first. Must stay
+/// stable.
 const ONCE_MEMBERS: &str = "once_members";
 /// The key of the cluster bootstrap (a `Founding`) that this node has agreed to, if any. Must stay stable.
 const FOUNDING: &str = "founding";
@@ -83,12 +87,14 @@ const ROSTER: &str = "roster";
 const STARTS: &str = "starts";
 /// The key of the last starts' random boot IDs, a list of `u64` with the newest first. Must stay stable.
 const BOOTS: &str = "boots";
-/// The key of a list of `(PublicKey, Process)`. For each other node, it records the last known run of that node, and how far its
-/// log and vote were on disk. Must stay stable.
+/// The key of a list of `(PublicKey, Process)`, which is used to detect a peer whose data directory was rolled back. For each
+/// other node, it records that node's last known run, and how far its log and vote were on disk. Must stay stable.
 const PROCESSES: &str = "processes";
-/// A list of [`Voucher`], the memberships that other members have signed. Releases before 0.1.3 ignore it. Must stay stable.
+/// The key of a list of [`Voucher`], which are membership lists that other members have signed. Releases before 0.1.3 ignore it.
+/// Must stay stable.
 const VOUCHERS: &str = "vouchers";
-/// The [`Proofs`] that data directories were rolled back. Releases before 0.1.4 ignore it. Must stay stable.
+/// The key of the [`Proofs`], which record the data directories that were found to be rolled back. Releases before 0.1.4 ignore
+/// it. Must stay stable.
 const PROOFS: &str = "proofs";
 /// The key of the `WindowTimer`, which times the period after an upgrade in which a downgrade is still possible. The node's
 /// count of starts is stored with the timer. Releases before 0.1.3 ignore this key. Must stay stable.
@@ -97,10 +103,11 @@ const WINDOW: &str = "window";
 /// The key of the [`Recovery`] from a lost quorum, which is stored only while that recovery is in progress. Must stay stable.
 const RECOVERY: &str = "recovery";
 
-/// A recovery in progress, which makes a new cluster of this node after the old cluster has lost its quorum.
+/// An unfinished recovery from a lost quorum. The recovery moves this node from its old cluster into a new one, in which it is
+/// the only member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recovery {
-    /// The lost cluster.
+    /// The ID of the old cluster, which has lost its quorum.
     pub from: Option<ClusterId>,
     /// The new cluster.
     pub to: ClusterId,
@@ -118,7 +125,7 @@ struct Inner {
     node_id: NodeId,
     public_key: PublicKey,
     incarnation: u64,
-    /// This lock is held while a change is written. Readers never take it, because the disk may hang.
+    /// Serializes changes, and is held while one is written to disk. Readers never take it, so a hanging disk does not block them.
     writing: Mutex<()>,
     changing: Mutex<Changing>,
 }
@@ -142,10 +149,12 @@ struct Changing {
 }
 
 impl Metadata {
-    /// Opens or creates the metadata of a data directory. A new directory gets `node_id`, or 1 by default.
+    /// Opens or creates the metadata of a data directory. A new directory gets `node_id`, or ID 1 if that is `None`. An existing
+    /// one must match `public_key`, and `node_id` if it is given.
     ///
     /// # Errors
-    /// The directory belongs to another node or key, has a newer format, or is corrupt.
+    ///
+    /// The directory belongs to another node or key, has no node ID yet, has a newer format, or is corrupt.
     pub fn open(dir: &Path, node_id: Option<NodeId>, public_key: PublicKey) -> Result<Self, MetadataError> {
         Self::open_on(&RealDisk, dir, node_id, public_key)
     }
@@ -216,10 +225,11 @@ impl Metadata {
         self.0.node_id != UNNAMED
     }
 
-    /// Durably stores the node ID that a cluster has assigned, the cluster's ID and the members to contact. The directory must have
-    /// no ID yet, and the metadata must then be opened again.
+    /// Durably stores the node ID that a cluster has assigned, that cluster's ID, and the members to contact. Panics if the
+    /// directory already has a node ID. This consumes the handle, so the caller must reopen the metadata.
     ///
     /// # Errors
+    ///
     /// The write failed.
     pub fn name(self, node_id: NodeId, cluster_id: ClusterId, members: &[Peer]) -> Result<(), MetadataError> {
         assert!(!self.is_named(), "an id is allotted to a directory that has none");
@@ -228,9 +238,12 @@ impl Metadata {
         self.assign((node_id, incarnation), cluster_id, members, &roster)
     }
 
-    /// Stores an initial member's node ID, peers and roster in a directory without an ID. The metadata must then be opened again.
+    /// Durably stores the node ID and `roster` of a node that is one of a new cluster's initial members. The other initial
+    /// members in `roster` are stored as its peers. Panics if the directory already has a node ID. This consumes the handle, so
+    /// the caller must reopen the metadata.
     ///
     /// # Errors
+    ///
     /// The write failed.
     pub fn name_initial_member(self, node_id: NodeId, roster: &Roster) -> Result<(), MetadataError> {
         assert!(!self.is_named(), "an ID is assigned to a directory that has none");
@@ -307,7 +320,7 @@ impl Metadata {
         })))
     }
 
-    /// The number of values that are stored on disk.
+    /// The number of keys that the metadata table holds, derived from which values are set in memory.
     pub(super) fn record_count(&self) -> u64 {
         const ALWAYS_THERE: u64 = 4;
         let sometimes = [
@@ -336,12 +349,12 @@ impl Metadata {
         Self::open_on(&*disk.mount(), dir, Some(node_id), public_key).expect("the disk is empty and works")
     }
 
-    /// The format of the directory.
+    /// The data directory's format number, as it was when the metadata was opened.
     pub(super) fn format(&self) -> u32 {
         self.0.format
     }
 
-    /// The node whose directory it is.
+    /// The ID of the node that owns this data directory.
     pub fn node_id(&self) -> NodeId {
         self.0.node_id
     }
@@ -379,7 +392,8 @@ impl Metadata {
         Ok(())
     }
 
-    /// The unfinished recovery that makes a new cluster of this node after a loss of quorum, if there is one.
+    /// Returns the unfinished recovery from a lost quorum, if there is one. Such a recovery moves this node into a new cluster
+    /// of its own.
     pub fn recovery(&self) -> Option<Recovery> {
         self.lock().recovery
     }
@@ -428,14 +442,16 @@ impl Metadata {
         self.lock().id_was_assigned
     }
 
-    /// The last bootstrap that this node has agreed to.
+    /// The last proposal to bootstrap a new cluster that this node has agreed to, if any.
     pub fn founding(&self) -> Option<Founding> {
         self.lock().founding.clone()
     }
 
-    /// Durably stores this node's agreement to a bootstrap. It replaces any agreement to an earlier bootstrap that failed.
+    /// Durably records that this node has agreed to `founding`, a proposal to bootstrap a new cluster. This replaces the record
+    /// of any earlier attempt that failed.
     ///
     /// # Errors
+    ///
     /// The write failed.
     pub fn agree_to(&self, founding: &Founding) -> Result<(), MetadataError> {
         let _writing = self.lock_writing();
@@ -456,10 +472,11 @@ impl Metadata {
         self.lock().once_members.clone()
     }
 
-    /// Replaces the stored peers, and the stored keys of past and present members.
+    /// Replaces the stored peers, and the stored public keys of past and present members.
     ///
     /// # Errors
-    /// There are too many, or the write failed.
+    ///
+    /// Either list has more than `PEERS_MAX_COUNT` items, or the write failed.
     pub fn save_peers(&self, peers: &[Peer], once_members: &[PublicKey]) -> Result<(), MetadataError> {
         let count = peers.len().max(once_members.len());
         if count > PEERS_MAX_COUNT {
@@ -469,7 +486,8 @@ impl Metadata {
         if self.peers() == peers && self.once_members() == once_members {
             return Ok(());
         }
-        // Peers are stored as pairs, because only JSON can encode the flattened fields of `Peer`.
+        // Peers are stored as `(NodeId, NodeInfo)` pairs, because `Peer` has flattened serde fields, which JSON can encode but
+        // postcard cannot.
         let pairs: Vec<(NodeId, &NodeInfo)> = peers.iter().map(|peer| (peer.node_id, &peer.info)).collect();
         self.change(|table| {
             put(table, PEERS, &pairs)?;
@@ -485,7 +503,7 @@ impl Metadata {
         Ok(())
     }
 
-    /// How often a node was started on the directory.
+    /// How many times a node has been started on this data directory.
     pub fn starts(&self) -> u64 {
         self.lock().starts
     }
@@ -495,10 +513,11 @@ impl Metadata {
         self.lock().boots.clone()
     }
 
-    /// Increments the stored count of this node's starts. The count is on disk when the call returns, and so before any other
-    /// node can learn of this start.
+    /// Records a start of this node: increments the stored count of starts, and adds a new random boot ID. Both are on disk when
+    /// the call returns, and so before any other node can learn of this start.
     ///
     /// # Errors
+    ///
     /// The write failed.
     pub fn count_start(&self) -> Result<(), MetadataError> {
         let _writing = self.lock_writing();
@@ -540,7 +559,7 @@ impl Metadata {
         self.change(|table| put(table, key, value))
     }
 
-    /// Makes changes in one transaction.
+    /// Runs `change` on the metadata table in one transaction, and commits it durably.
     fn change(
         &self,
         change: impl FnOnce(&mut Table<'_, &'static str, &'static [u8]>) -> Result<(), redb::Error>,
@@ -565,12 +584,14 @@ impl Metadata {
     }
 }
 
-/// Durably gives a directory this build's format. Builds that know only an earlier format refuse the directory from then on.
+/// Durably sets the data directory's format number to `FORMAT`. Builds that know only an earlier format refuse the directory
+/// from then on.
 pub(super) fn raise_format(disk: &dyn Disk, dir: &Path) -> Result<(), MetadataError> {
     open_file(disk, dir, None)?.save(FORMAT_KEY, &FORMAT)
 }
 
-/// Opens or creates the metadata file without checking its node ID or key. A new file gets the `identity`, if there is one.
+/// Opens or creates the metadata file without checking its node ID or key. A new file is initialized with the node ID and public
+/// key in `identity`, if that is given.
 fn open_file(
     disk: &dyn Disk,
     dir: &Path,

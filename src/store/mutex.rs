@@ -1,4 +1,4 @@
-//! Locks a mutex, with one function for each way to treat a panic of an earlier holder.
+//! Two functions that lock a mutex: `lock` panics if the mutex is poisoned, and `lock_anyway` ignores poisoning.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

@@ -1,4 +1,4 @@
-//! The tables of the state, their rows, and reads of them at any revision that is not compacted.
+//! The state's tables and row formats, and reads of keys at any revision that has not been compacted.
 
 pub(crate) mod admissions;
 pub(crate) mod audit;

@@ -1,4 +1,5 @@
-//! What Raft's tasks, timers and channels run on: Tokio, or the simulation.
+//! The async runtime for Raft's tasks, timers and channels: Tokio in normal builds, or a simulated runtime in simulation builds.
+//! It also has functions that run blocking work.
 
 #[cfg(not(madsim))]
 pub use openraft_rt_tokio::TokioRuntime as Runtime;
@@ -19,9 +20,10 @@ pub fn boxed_in_place<F: Future>(make: impl FnOnce() -> F) -> Pin<Box<F>> {
     Box::into_pin(Box::write(Box::new_uninit(), make()))
 }
 
-/// Runs work that may block on a thread where it holds up no task.
+/// Runs `work` on a blocking thread, so that it stalls no async task, and returns its result.
 ///
 /// # Errors
+///
 /// If the work panics, or the runtime is shutting down.
 pub async fn blocking<F, T>(work: F) -> io::Result<T>
 where

@@ -54,14 +54,14 @@ pub use self::staged_restore::StagedRestore;
 
 type Snapshot = SnapshotOf<TypeConfig, SnapshotData>;
 
-/// The replicated state.
+/// The Raft state machine, which applies committed log entries to this node's copy of the replicated state.
 pub struct StateMachine {
     state: Arc<OpenStore>,
     watched: Arc<WatchedState>,
     space: Arc<Space>,
     newer_auth: Arc<NewerAuth>,
     awaited: Arc<AwaitedWrites>,
-    /// The newest cluster version whose requests may be applied here.
+    /// The newest cluster version that this node supports. The node must not apply the requests of a newer version.
     supports: ClusterVersion,
 }
 
@@ -79,7 +79,7 @@ impl StateMachine {
         }
     }
 
-    /// Sets the account of free disk space, which limits snapshots and other background work.
+    /// Sets the tracker of free disk space. Snapshots and other background work use it to avoid filling the disk.
     #[must_use]
     pub fn within(self, space: Arc<Space>) -> Self {
         self.state.keep_within(space.clone());
@@ -113,14 +113,14 @@ impl StateMachine {
         }
     }
 
-    /// The last log index that the current snapshot covers. If a checkpoint of the state serves in place of a snapshot file, it
-    /// is that checkpoint's last index.
+    /// The last log index that Raft's current snapshot covers. That snapshot is either a snapshot file, or a checkpoint of the
+    /// state that stands in for one.
     pub fn snapshot_index(&self) -> Option<u64> {
         let current = self.state.snapshots().current_or_checkpoint();
         current.and_then(|(meta, _)| meta.last_log_id).map(|last| last.index)
     }
 
-    /// A builder that writes a checkpoint instead of a snapshot file, and so copies nothing.
+    /// Returns a snapshot builder that only checkpoints the state, instead of copying it to a snapshot file.
     #[cfg(test)]
     pub(crate) fn checkpoint_builder(&self) -> SnapshotBuilder {
         SnapshotBuilder::new(self.state.clone(), self.space.clone(), SnapshotKind::Checkpoint)
@@ -134,7 +134,7 @@ impl StateMachine {
         self.space.clone()
     }
 
-    /// Where snapshots for this state are received.
+    /// Returns the handle through which snapshots from other nodes are received into this state's snapshot directory.
     pub fn inbox(&self) -> SnapshotInbox {
         SnapshotInbox::new(self.state.snapshots().clone())
     }
@@ -188,8 +188,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Ok(())
     }
 
-    /// Returns `None` if a snapshot would not fit onto the disk, because a failed snapshot would stop the
-    /// node. The log is then not purged, and Raft asks again later.
+    /// Returns a snapshot builder, or `None` if `force` is false and a snapshot would not fit onto the disk. A failed snapshot
+    /// would stop the node, so it is deferred instead. Raft then keeps its log, and asks again later.
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
         // At startup, Raft forces a snapshot if none covers the purged entries. That must succeed even on a full disk, so the
         // last checkpoint serves as the snapshot.

@@ -24,19 +24,19 @@ pub struct Proposal(pub Bytes);
 /// The result of applying an entry.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Applied {
-    /// There is no reply: the entry was blank or a membership, or no task waits for it.
+    /// There is no reply, because the entry was blank or a membership change, or because no task waits for its result.
     Nothing,
     /// The reply to the request, or why it was refused. Both are the same on every replica.
     Request(Result<Reply, KvError>),
 }
 
-/// Position in the log: leader (term and node) and index.
+/// Identifies a log entry by its index and by the leader (term and node) that created it.
 pub type LogId = openraft::alias::LogIdOf<TypeConfig>;
-/// A vote, for oneself or for a leader.
+/// A node's Raft vote: a term, and the node that it supports in that term, which may be itself or a leader.
 pub type Vote = openraft::alias::VoteOf<TypeConfig>;
 /// A log entry.
 pub type Entry = openraft::alias::EntryOf<TypeConfig>;
-/// A membership with the log id that set it.
+/// A cluster membership, with the ID of the log entry that set it.
 pub type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
 /// A snapshot's last log id and membership.
 pub type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;

@@ -1,17 +1,19 @@
-//! The Raft log on disk. It stores entries, votes, and the committed and purged IDs as records in segment files (`wal/format.rs`).
+//! The Raft log on disk. It stores entries, votes, and the IDs of the last committed and last purged entries as records in
+//! segment files (`wal/format.rs`).
 //!
-//! A call updates the log's in-memory view (`wal/view.rs`) at once, and queues the write. Only a vote enters the view later,
-//! once it is on disk. One thread owns the files, and writes the queued changes in batches, each with one write and one sync.
-//! Votes, appends, truncations and purges share one queue, because reordering them loses data.
+//! A call that changes the log updates the in-memory view (`wal/view.rs`) at once, and queues the write. A vote is the
+//! exception: it enters the view only once it is on disk. One thread owns the files, and writes the queued changes in batches,
+//! each with one write and one sync. Votes, appends, truncations and purges share one queue, because reordering them loses data.
 //!
-//! The log must never report a write before it is on disk. It must never write again after a write failed, because the disk's
-//! content is then unknown.
+//! The log must never report a write as done before it is on disk. It must never write again after a write failed, because the
+//! disk's content is then unknown.
 //!
 //! # Invariants
+//!
 //! - An append returns at once unless [`MemorySizes::log_queue_bytes`] are queued.
 //! - A write holds at most `BATCH_MAX_BYTES`, unless one change is larger.
 //! - The committed ID on disk never refers to an entry that is not on disk.
-//! - The log is purged no further than the state on disk. The file of a purged segment is used again or removed.
+//! - The log is never purged past the state machine's last durable checkpoint. The file of a purged segment is reused or removed.
 
 mod error;
 mod files;
@@ -78,7 +80,8 @@ const BATCH_MAX_BYTES: usize = if cfg!(test) { 16 * 1024 } else { 2 * 1024 * 102
 
 const _: () = assert!(BATCH_MAX_BYTES < MemorySizes::within(0).log_queue_bytes);
 
-/// The log in segment files. Dropping it writes what is queued and ends its thread.
+/// The Raft log, stored in segment files by a writer thread. Dropping it waits until the thread has written all queued changes
+/// and exited.
 #[derive(Debug)]
 pub struct DiskLog {
     shared: Arc<Shared>,
@@ -112,11 +115,12 @@ struct State {
 }
 
 impl DiskLog {
-    /// Opens the log in the directory `path`, or makes it. It reads from and writes to the disk, so it belongs on a
+    /// Opens the log in the directory `path`, or creates an empty log if there is none. It blocks on the disk, so call it on a
     /// thread that may block.
     ///
     /// # Errors
-    /// A file cannot be opened, is foreign or corrupt, or something is missing.
+    ///
+    /// Fails if a file cannot be opened, is corrupt or is not a log segment, or if a part of the log is missing.
     pub fn open(path: &Path, watermarks: Arc<Watermarks>) -> Result<Self, OpenLogError> {
         Self::open_on(Arc::new(RealDisk), path, watermarks)
     }
@@ -160,7 +164,7 @@ impl DiskLog {
         Ok(Self { shared, running: running.map_err(OpenLogError::Thread)? })
     }
 
-    /// Limits the entries that the log holds in memory.
+    /// Sets the limits on how many bytes of entries the log holds in memory.
     #[must_use]
     pub fn within(self, memory: MemorySizes) -> Self {
         self.shared.lock().memory = memory;
@@ -191,7 +195,7 @@ impl DiskLog {
         LogScrub::new(Arc::clone(&self.shared))
     }
 
-    /// Waits until the queue is below its bound, or the log has failed.
+    /// Waits until less than `log_queue_bytes` are queued for the writer thread, or until the log has failed.
     async fn room_in_queue(&self) {
         loop {
             let drained = self.shared.drained.notified();
@@ -205,8 +209,8 @@ impl DiskLog {
         }
     }
 
-    /// The ID up to which the log may be purged now: `to`, or the last checkpointed entry if that is lower. It is `None` if nothing can be
-    /// purged. A later purge removes the rest.
+    /// Returns the ID up to which the log may be purged now: `to`, or the last entry in the state's checkpoint if that is lower.
+    /// Returns `None` if nothing can be purged. Any entries that remain up to `to` are left for a later purge.
     async fn purgeable(&self, to: LogId) -> Result<Option<LogId>, LogError> {
         let durable = self.shared.watermarks.checkpointed();
         #[cfg(madsim)]
@@ -242,12 +246,13 @@ impl Shared {
 }
 
 impl State {
-    /// Refuses all work after a write failed.
+    /// Returns an error if an earlier write has failed. The log refuses all work from then on.
     fn check(&self) -> Result<(), LogError> {
         self.failure.as_ref().map_or(Ok(()), |failure| Err(LogError::Failed(Arc::clone(failure))))
     }
 
-    /// Queues a change for the writer. The caller has already applied the change to the view, unless it is a vote.
+    /// Queues a change for the writer thread. The caller must already have applied the change to the in-memory view, unless the
+    /// change is a vote.
     fn send(&mut self, change: LogChange) {
         let position = match &change {
             // A long append is split into several writes, and the view may already hold all of its entries. So use the position
@@ -349,8 +354,8 @@ impl RaftLogStorage<TypeConfig> for DiskLog {
             if !state.view.truncate_after(last)? {
                 return Ok(());
             }
-            // Lower the flushed index before the entries are removed from the disk. Otherwise a checkpoint could include entries
-            // that the log on disk no longer has.
+            // Lower the flushed index, which limits how far a checkpoint of the state may go, before the entries are removed
+            // from the disk. Otherwise a checkpoint could include entries that the log on disk no longer has.
             self.shared.watermarks.set_flushed(state.view.flushed());
             let (ack, written) = oneshot::channel();
             let next = state.view.indexes().end;

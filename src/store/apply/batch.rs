@@ -36,10 +36,11 @@ pub(crate) const APPLY_BATCH_MAX_BYTES: usize = 8 * 1024 * 1024;
 /// operation can take a hundred times its encoded length.
 const APPLY_BATCH_MAX_OPERATIONS: usize = 16_384;
 
-/// The most operations of transactions that are applied in an async task, without a blocking thread. They take a few milliseconds.
+/// The most transaction operations that are applied directly in the async task instead of on a blocking thread. That many take a
+/// few milliseconds.
 pub(crate) const IN_TASK_MAX_OPERATIONS: usize = 2_048;
 
-/// Bytes of replies after which a batch pauses to send them, before it applies further entries.
+/// Once a batch's replies reach this many bytes, they are sent before the batch's remaining entries are applied.
 const REPLIES_MAX_BYTES: usize = 8 * 1024 * 1024;
 
 /// A log entry with its request decoded.
@@ -52,7 +53,7 @@ pub(crate) struct BatchEntry {
 }
 
 impl BatchEntry {
-    /// An entry for whose reply a task waits.
+    /// Creates an entry that is marked as awaited by a task, so that its reply is kept when it is applied.
     #[cfg(any(test, feature = "fuzzing"))]
     pub(crate) fn awaited(log_id: LogId, payload: BatchPayload) -> Self {
         let fingerprint = Fingerprint::of(&Entry { log_id, payload: EntryPayload::Blank });
@@ -125,7 +126,8 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
-    /// Waits for one entry, and adds those that are ready after it. Returns `None` at the end of the stream.
+    /// Builds the next batch: waits for one entry, then adds the entries that are already available, up to the batch limits.
+    /// Returns `None` at the end of the stream.
     pub(crate) async fn next<S>(entries: &mut S) -> io::Result<Option<Self>>
     where
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin,
@@ -155,7 +157,8 @@ impl Batch {
         Ok(if batch.entries.is_empty() { None } else { Some(batch) })
     }
 
-    /// Attaches responders to the writes that this node has forwarded and still waits for.
+    /// Finds the batch's writes that this node forwarded to the leader and still waits for. Each gets a responder, which
+    /// delivers its reply to the waiting task.
     pub(crate) fn respond_to(&mut self, awaited: &AwaitedWrites) {
         for (entry, responder) in self.entries.iter_mut().zip(&mut self.responders) {
             if let (BatchPayload::Request(logged), None) = (&entry.payload, &responder) {
@@ -196,8 +199,9 @@ pub(crate) struct AppliedBatch {
     pub(crate) leases: Vec<LeaseChange>,
 }
 
-/// Applies as many of `entries` as possible, in order. It stops once the replies or changes reach their limits, or when an entry
-/// needs the disk and the caller must not block.
+/// Applies `entries` in order, and may stop early. It stops once the replies or the new unsaved changes reach their size limits.
+/// It also stops before an entry that needs the disk, if the caller must not block. The returned `results` show how many entries
+/// were applied.
 pub(crate) fn apply(tables: &mut TableWriter, entries: &[BatchEntry]) -> Result<AppliedBatch, StateError> {
     tables.batch(|tables| apply_entries(tables, entries))
 }
@@ -259,9 +263,9 @@ fn apply_entries(tables: &mut TableWriter, entries: &[BatchEntry]) -> Result<App
     Ok(AppliedBatch { results, summary: StateSummary::new(&head, applied), leases })
 }
 
-/// Applies a request. A large request normally spills its changes to a temporary file. If that fails, the request is applied
-/// again entirely in memory, because a committed request cannot be refused. Doing so also leaves all free disk space for the
-/// checkpoint that stores its changes.
+/// Applies a request. A large request normally spills its changes to a temporary file. If spilling fails, the request is rolled
+/// back and applied again entirely in memory, because a committed request cannot be refused. That also leaves all free disk
+/// space for the checkpoint that stores the changes.
 fn apply_request(
     applier: &mut Applier<'_>,
     before: &ApplierSavepoint,
@@ -280,9 +284,10 @@ fn apply_request(
     }
 }
 
-/// Loads the lineage (the running hash of the log) as of the last applied entry. The hash normally begins when the cluster
-/// version is raised to 5. If release 0.1.3 applied that raise and then stopped, no hash is stored yet, so this function begins
-/// it.
+/// Loads the lineage (the running hash of the log) as of the last applied entry. Returns `None` below cluster version 5.
+///
+/// The hash normally begins when the cluster version is raised to 5. If release 0.1.3 applied that raise and then stopped, no
+/// hash is stored yet, so this function begins it.
 fn load_lineage(tables: &mut TableWriter, applied: Option<LogId>) -> Result<Option<Lineage>, StateError> {
     let stored = Lineage::load(tables)?;
     let (None, Some(applied)) = (stored, applied) else { return Ok(stored) };
@@ -292,15 +297,19 @@ fn load_lineage(tables: &mut TableWriter, applied: Option<LogId>) -> Result<Opti
             lineage::add_anchor(tables, lineage.anchor)?;
             Ok(Some(lineage))
         }
-        // `NotInMemory` can be treated like a version below 5. The missing hash was just looked up without the disk, which is
-        // possible only if an earlier batch has done so too, and has checked the cluster version.
+        // `NotInMemory` means that the version cannot be read without the disk, but it must be below 5. The lookup of the
+        // missing hash above needed no disk, so an earlier batch has already made that lookup. That batch also checked the
+        // version, and would have begun the hash at version 5.
         Ok(_) | Err(StateError::NotInMemory) => Ok(None),
         Err(error) => Err(error),
     }
 }
 
-/// Adds an entry that was just applied to the log's running hash. If it is the first hashed entry, or a leader's first entry or
-/// first request, the hash is also stored as an anchor, by which logs can still be compared after the entry is purged.
+/// Adds an entry that was just applied to the log's running hash, and returns the new hash. Returns `None` if hashing has not
+/// begun, which it does at cluster version 5.
+///
+/// Some hashes are also stored as anchors, by which logs can still be compared after their entries are purged. This is done for
+/// the first hashed entry, and for each leader's first entry and first request.
 fn extend_lineage(
     tables: &mut TableWriter,
     before: Option<Lineage>,

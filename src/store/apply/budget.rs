@@ -4,22 +4,25 @@
 
 use aspen_model::{KvError, Request, limits};
 
-/// Bytes of keys that one write may delete in cluster version 1. The history keeps each deleted key until a
-/// compaction.
+/// The most bytes of keys that one write may delete in cluster version 1. The limit exists because the history keeps each
+/// deleted key until a compaction.
 pub const DELETE_MAX_BYTES: usize = 16 * 1024 * 1024;
 
-/// Bytes of keys that one write may delete from cluster version 2 on: a million keys as long as those of
-/// Kubernetes.
+/// The most bytes of keys that one write may delete from cluster version 2 on. It is enough for a million keys of the length
+/// that Kubernetes uses.
 pub const DELETE_CEILING_BYTES: usize = 256 * 1024 * 1024;
 
-/// Bytes of keys and values that one write compares and reads in cluster version 1.
+/// The most bytes of keys and values that one write may compare and read in cluster version 1.
 const SCAN_MAX_BYTES: usize = 128 * 1024 * 1024;
 
 /// Bytes that one write may compare and read from cluster version 2 on. This equals etcd's default quota for its whole database.
 const SCAN_CEILING_BYTES: usize = 2 * 1024 * 1024 * 1024;
 
-/// The most bytes of values that one write may copy through puts with `ignore_value`. It applies to writes with
-/// `may_defer_keys`, whose replies may leave out keys. It allows 128 of the longest values that etcd accepts by default.
+/// The most bytes of old values that one write may copy through puts with `ignore_value`. It is enough for 128 of the longest
+/// values that etcd accepts by default.
+///
+/// It replaces the limit on returned bytes for writes with `may_defer_keys`, whose returned keys can be read from the history
+/// afterwards.
 pub const COPY_CEILING_BYTES: usize = limits::TXN_OPS_MAX_COUNT * limits::REQUEST_MAX_BYTES;
 
 const _: () = assert!(limits::KEY_MAX_BYTES <= DELETE_MAX_BYTES);
@@ -51,7 +54,7 @@ impl Limit {
 /// How much a write may still read, return and delete, in all its operations together.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Budget {
-    /// Bytes of keys and values that the write returns or copies.
+    /// The limit on bytes of keys and values that the write returns, or copies through puts with `ignore_value`.
     pub(crate) returned_bytes: Limit,
     /// Bytes of keys and values that the write compares or reads.
     pub(crate) scanned_bytes: Limit,

@@ -1,4 +1,5 @@
-//! Adds and revokes the cluster's registered clients. A client redeems a ticket, which binds its record to its public key.
+//! Adds and revokes the cluster's registered clients, and redeems their tickets. Redeeming a ticket stores the client's public
+//! key in its record.
 
 use aspen_model::{AuthError, AuthNoun, CLIENTS_MAX_COUNT, Client, ClientRedemption, ROOT};
 use prost::Message;

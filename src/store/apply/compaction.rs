@@ -1,7 +1,7 @@
 //! Compacts the history, and purges its rows.
 //!
-//! A compaction takes effect at once: nobody can read older revisions any more. The rows that only they needed
-//! are deleted afterwards, a bounded number at a time.
+//! A compaction takes effect at once: older revisions can no longer be read. A purge then deletes the rows that only those
+//! revisions needed, a bounded number at a time.
 
 use std::ops::Bound;
 
@@ -14,7 +14,7 @@ use crate::mvcc::error::StateError;
 use crate::mvcc::table::Table;
 use crate::mvcc::{head, times, value};
 
-/// A compacted change, and the rows that are purged because of it.
+/// A change at or before the compacted revision, with what a purge needs to find the rows that the change made obsolete.
 struct ToPurge {
     change: ChangeId,
     /// The earlier change whose value this change replaced.
@@ -24,7 +24,7 @@ struct ToPurge {
 }
 
 impl Applier<'_> {
-    /// Makes a revision the oldest that can be read.
+    /// Makes `requested` the oldest readable revision. It deletes no rows, which is left to `purge`.
     pub(super) fn compact(&mut self, requested: Revision) -> Result<(), KvError> {
         let revisions = &mut self.head.revisions;
         if requested > revisions.current {
@@ -37,9 +37,10 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Compacts at `requested`, in cluster version 2 and later. If the purge had stopped partway through the previously
-    /// compacted revision, its position is moved back to the start of that revision. The purge had kept that revision's
-    /// deletions for watches, and must now remove them.
+    /// Compacts at `requested`, by the rules of cluster version 2 and later.
+    ///
+    /// If the purge position is partway through the previously compacted revision, it is moved back to the start of that
+    /// revision. The purge had kept that revision's deletions for watches, and must now visit them again to remove them.
     pub(super) fn compact_and_rewind(&mut self, requested: Revision) -> Result<(), Failure> {
         let (compacted, purged) = (self.head.revisions.compacted, head::load_purged(self.tables)?);
         self.compact(requested)?;
@@ -50,11 +51,10 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Deletes superseded changes up to the compacted revision, the oldest first. Each key's value at that
-    /// revision stays.
+    /// Does one bounded step of deleting superseded changes up to the compacted revision, the oldest first. Each key's value at
+    /// that revision stays. The reply says whether more steps are needed.
     ///
-    /// Deletions at the compacted revision stay until the next compaction, because a watch that begins there
-    /// must report them.
+    /// Deletions at the compacted revision stay until the next compaction, because a watch that begins there must report them.
     pub(super) fn purge(&mut self, max_bytes: usize) -> Result<HistoryPurgeReply, StateError> {
         let (changes, more) = self.next_to_purge(max_bytes)?;
         let compacted = self.head.revisions.compacted;
@@ -78,7 +78,7 @@ impl Applier<'_> {
         Ok(HistoryPurgeReply { more: more || has_more_times })
     }
 
-    /// The changes that the next purge request handles, and whether further ones follow up to the compacted revision.
+    /// Returns the changes that the next purge step handles, and whether more remain up to the compacted revision.
     fn next_to_purge(&self, max_bytes: usize) -> Result<(Vec<ToPurge>, bool), StateError> {
         let purged = head::load_purged(self.tables)?.map(ChangeId::to_key);
         let from = purged.as_ref().map_or(Bound::Unbounded, |purged| Bound::Excluded(&purged[..]));
@@ -100,7 +100,7 @@ impl Applier<'_> {
                 change: ChangeId::from_key(&key)?,
                 superseded: match changed.previous {
                     Previous::Put(superseded) => Some(superseded),
-                    // If the previous change was a deletion, nothing is left to remove: the purge removed it on reaching it.
+                    // If the key's previous change was a deletion, the purge has already removed that change's row.
                     Previous::None | Previous::Deleted(_) => None,
                 },
                 deleted: changed.live.is_none().then(|| sealed.part(changed.key)),
@@ -109,7 +109,7 @@ impl Applier<'_> {
         Ok((changes, false))
     }
 
-    /// Removes the tombstone that a change left, unless the key was written and deleted again since.
+    /// Removes the tombstone that the deletion `change` left for `key`. A tombstone from a later deletion of the key is kept.
     pub(crate) fn drop_tombstone(&mut self, key: &[u8], change: ChangeId) -> Result<(), StateError> {
         let Some(sealed) = self.tables.get(Table::Tombstones, key)? else { return Ok(()) };
         let (deleted, _) = encoding::verify_and_decode::<ChangeId>(Table::Tombstones, key, &sealed)?;
@@ -120,7 +120,7 @@ impl Applier<'_> {
     }
 }
 
-/// The position after all changes that precede a revision.
+/// The highest possible change ID below `revision`. A purge that resumes after it starts with the first change of `revision`.
 fn last_before(revision: Revision) -> ChangeId {
     ChangeId { revision: Revision(revision.0 - 1), sub: u32::MAX }
 }

@@ -25,7 +25,8 @@ use crate::mvcc::error::DecodeRequestError;
 use crate::mvcc::logged::{LoggedRequest, Trailer};
 use crate::types::Proposal;
 
-/// The values of a request. They share its memory, and can be compressed on another thread.
+/// The values collected from a request, so that they can be compressed on another thread. They share the request's memory
+/// instead of copying it.
 pub struct Values {
     fields: Vec<Bytes>,
     are_rows: bool,
@@ -50,7 +51,7 @@ impl Values {
         self.fields.iter().map(Bytes::len).sum()
     }
 
-    /// Returns `None` if no value shrinks.
+    /// Compresses the values that shrink, and tags each value as compressed or plain. Returns `None` if no value shrinks.
     pub fn compress(self) -> Option<PackedValues> {
         let packed = if self.are_rows { vec![pack_rows(&self.fields[0])?] } else { pack(&self.fields)? };
         Some(PackedValues(packed))
@@ -61,8 +62,8 @@ impl Values {
 pub struct PackedValues(Vec<Bytes>);
 
 impl PackedValues {
-    /// Encodes `request` for the log with these packed values in place of its own. It must be the request that the values came
-    /// from, and is left unchanged. The cluster must have version 4 or later.
+    /// Encodes `request` for the log with these compressed values in place of its own, unless that would not make it shorter.
+    /// `request` must be the request that the values came from, and is left unchanged. The cluster must have version 4 or later.
     ///
     /// # Errors
     /// [`KvError::RequestTooLarge`], if the request is too long before compression.
@@ -100,10 +101,10 @@ pub fn original_bytes(proposal: &Proposal) -> usize {
     usize::try_from(bytes).unwrap_or(usize::MAX).max(proposal.0.len())
 }
 
-/// Restores a request as it was before compression.
+/// Decompresses the values of a logged request, and returns the request as it was before compression.
 ///
 /// # Errors
-/// If a value does not expand, or the request does not have its recorded length.
+/// If a value cannot be decompressed, or the result does not have the length that was recorded with the request.
 pub fn expand(LoggedRequest { mut request, trailer }: LoggedRequest) -> Result<Request, DecodeRequestError> {
     let bytes = usize::try_from(trailer.original_bytes).unwrap_or(usize::MAX);
     if bytes == 0 {
@@ -163,8 +164,8 @@ fn pack(values: &[impl AsRef<[u8]>]) -> Option<Vec<Bytes>> {
     Some(earlier.chain([first]).chain(later).map(Bytes::from).collect())
 }
 
-/// Compresses the values in a restore's chunk. A chunk that is malformed or has an old layout is logged unchanged,
-/// and is checked when it is applied.
+/// Compresses the values in a restore's chunk. Returns `None` if no value shrinks, or the chunk is malformed or has an old
+/// layout. Such a chunk is logged unchanged, and is checked when it is applied.
 fn pack_rows(rows: &[u8]) -> Option<Bytes> {
     if is_old_chunk(rows) || rows_of(rows).map(|row| row.bytes()).sum::<usize>() != rows.len() {
         return None;

@@ -1,9 +1,8 @@
 //! Applies puts, deletes and transactions.
 //!
-//! If a request has `may_defer_keys`, its reply includes the keys that it reads only if they are few. Otherwise the operation's
-//! response gets only a header, and the member that accepted the request later reads the keys from its own history
-//! ([`crate::state::query`]). The size of a reply therefore neither delays other writes nor decides whether the write takes
-//! effect.
+//! A request with `may_defer_keys` gets the keys that it reads in its reply only if they are few. If they are many, the
+//! operation's response has only a header. The member that accepted the request then reads the keys from its own history
+//! ([`crate::state::query`]). So a large reply neither delays other writes, nor makes the write fail.
 
 use std::vec;
 
@@ -31,7 +30,7 @@ use crate::mvcc::value::encode_change_row;
 const INLINE: Allowance =
     if cfg!(test) { Allowance { bytes: 200, rows: 8 } } else { Allowance { bytes: 16 * 1024, rows: 1_024 } };
 
-/// A write in progress, and what it may still do.
+/// The state of one write while it is applied: the chosen transaction branches, the ID of its next change, and its remaining limits.
 pub(crate) struct WriteContext {
     /// The outcome of each transaction's comparisons: true if its `success` branch runs. The transactions, including nested
     /// ones, are in the order in which they are reached.
@@ -114,7 +113,7 @@ impl Applier<'_> {
         Ok(response)
     }
 
-    /// The tables with the changes of the write so far.
+    /// Returns a view for reading the tables that includes the changes that this write has made so far.
     fn source(&self, context: &WriteContext) -> Source<'_> {
         Source {
             tables: self.tables,

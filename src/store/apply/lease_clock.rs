@@ -1,9 +1,8 @@
 //! Tracks the time that leases have left. Every member tracks it, but only the leader expires leases.
 //!
-//! Most renewals are not logged, so a new leader cannot know of them, and restarts the leases' timers. But from cluster version
-//! 3 on, the first renewal of each lease in each term is logged. A lease that the log does not show as granted or renewed in a
-//! term is called idle, and the next election does not restart its timer. So abandoned leases expire even while leaders keep
-//! changing.
+//! Most renewals are not logged. A new leader cannot know of them, so it restarts the leases' timers. From cluster version 3 on,
+//! however, the first renewal of each lease in each term is logged. A lease with no grant or renewal in a term's log is called
+//! idle, and the next election does not restart its timer. So abandoned leases expire even while leaders keep changing.
 //!
 //! # Invariants
 //! - A lease never expires early: its timer restarts whenever a renewal may have been acknowledged to a client.
@@ -24,7 +23,7 @@ use crate::mvcc::{encoding, head};
 #[cfg(madsim)]
 use crate::testing::planted::{self, Bug};
 
-/// An applied change that the lease clock must follow.
+/// A change to the leases that the state machine has applied. `LeaseClock` updates its timers from it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseChange {
     Granted {
@@ -47,7 +46,7 @@ pub enum LeaseChange {
     TermBegan,
 }
 
-/// The leases, with the moment at which each ends.
+/// The expiry timers of all leases, by lease ID.
 #[derive(Debug, Default)]
 pub struct LeaseClock {
     leases: Mutex<BTreeMap<i64, LeaseTimer>>,
@@ -55,17 +54,19 @@ pub struct LeaseClock {
     lacks_idle_times: AtomicBool,
 }
 
-/// The most idle leases that one member reports to another, at a dozen bytes each. Unreported leases keep
-/// their full time to live.
+/// The most leases in one `IdleLeases` report, where each takes about a dozen bytes. For a lease that is left out, the receiving
+/// member assumes the full time to live.
 const IDLE_LEASES_MAX_COUNT: usize = 50_000;
 
 #[derive(Clone, Copy, Debug)]
 struct LeaseTimer {
     ttl: Duration,
     renewed_at: Instant,
-    /// Whether the lease has not been renewed since `renewed_at`, and its next renewal will be logged.
+    /// Whether the lease is known to have had no renewal since `renewed_at`. An election does not restart the timer of such a
+    /// lease, and its next renewal must be logged.
     is_idle: bool,
-    /// A log index at or after the last entry that granted or renewed the lease.
+    /// A log index at or after the last entry that granted or renewed the lease. Another member's report of the lease's idle
+    /// time is used only if that member had applied this index.
     logged_until: u64,
     /// Whether this node, as the leader, found the lease expired and is revoking it. The flag means nothing
     /// once another node leads.
@@ -93,7 +94,8 @@ pub struct LeaseTime {
     pub left: Duration,
 }
 
-/// The leases without a renewal in this term, which a member reports to one that has restarted or installed a snapshot.
+/// A report of the leases that have not been renewed in this term. A member that has restarted or installed a snapshot gets it
+/// from another member, to learn how much time these leases have left.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IdleLeases {
     /// The log index that the reporting member had applied.
@@ -103,7 +105,8 @@ pub struct IdleLeases {
 }
 
 impl LeaseClock {
-    /// Updates the timers with a batch's lease changes, before its results are sent. `tables` is the state after the batch.
+    /// Updates the timers with the lease changes of an applied batch. It is called before the batch's replies are sent. `tables`
+    /// is the state after the batch.
     pub(crate) fn follow(&self, changes: &[LeaseChange], tables: &Tables) -> Result<(), StateError> {
         if changes.is_empty() {
             return Ok(());
@@ -138,7 +141,7 @@ impl LeaseClock {
         Ok(())
     }
 
-    /// Replaces all leases with those in `tables`.
+    /// Reloads all leases from `tables`, and starts each timer with the lease's full time to live.
     pub(crate) fn replace(&self, tables: &Tables) -> Result<(), StateError> {
         let mut leases = BTreeMap::<i64, LeaseTimer>::new();
         let index = applied_index(tables)?;
@@ -154,8 +157,9 @@ impl LeaseClock {
         Ok(())
     }
 
-    /// Restarts the time of all leases that are not idle, after this node was elected. It also forgets the
-    /// expiries from its earlier terms, because another leader may have renewed those leases.
+    /// Restarts the timers of all leases that may have been renewed without a log entry, that is, those that are not idle. It is
+    /// called after this node was elected. It also clears the expiry marks from this node's earlier terms, because another
+    /// leader may have renewed those leases since.
     pub fn restart_after_election(&self) {
         self.restart_unless_idle();
         self.lock().values_mut().for_each(|timer| timer.has_expired = false);
@@ -189,7 +193,8 @@ impl LeaseClock {
         self.lacks_idle_times.load(Ordering::Relaxed)
     }
 
-    /// Reports the leases without a renewal in this term. This member must have applied at least `applied_index`.
+    /// Reports the leases that have not been renewed in this term, each with the time since its last renewal. The report is
+    /// labelled with `applied_index`, which this member must already have applied.
     pub fn idle(&self, applied_index: u64) -> IdleLeases {
         let leases = self.lock();
         let now = Instant::now();
@@ -199,8 +204,8 @@ impl LeaseClock {
         IdleLeases { applied_index, idle_ms: idle.map(|(id, timer)| (*id, since(timer))).collect() }
     }
 
-    /// Takes over another member's report of how long ago each lease was last renewed. Leases that may have been renewed since
-    /// that report are skipped.
+    /// Sets the lease timers from another member's report of how long ago each lease was last renewed. Leases that may have been
+    /// renewed since that report are skipped.
     pub fn learn(&self, idle: &IdleLeases) {
         #[cfg(madsim)]
         if planted::has(Bug::IdleTimesNotLearned) {
@@ -235,8 +240,8 @@ impl LeaseClock {
         Some(LeaseTime { ttl: timer.ttl, left: timer.ttl.saturating_sub(timer.renewed_at.elapsed()) })
     }
 
-    /// Marks the leases whose time is up as expired, and returns all leases that are to be revoked. They can no longer be
-    /// renewed, so that no client is told that it has a lease which is about to end.
+    /// Marks the leases whose time is up as expired, and returns all leases that need revoking, including those whose revocation
+    /// is unfinished. These can no longer be renewed, so no client gets a successful renewal for a lease that is about to end.
     pub fn expired(&self) -> Vec<i64> {
         let now = Instant::now();
         let mut leases = self.lock();

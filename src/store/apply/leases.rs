@@ -20,7 +20,8 @@ use crate::mvcc::table::Table;
 use crate::mvcc::tables::Tables;
 use crate::mvcc::{admissions, encoding, read};
 
-/// The shortest time to live, which equals etcd's. A failed leader is replaced within this time.
+/// The shortest time to live of a lease, which equals etcd's. Shorter requests are raised to it. It is long enough for the
+/// cluster to replace a failed leader.
 pub(super) const LEASE_TTL_MIN_S: i64 = 2;
 
 impl Applier<'_> {
@@ -45,8 +46,8 @@ impl Applier<'_> {
         self.leases.extend(ids.iter().map(|&id| LeaseChange::Renewed { id }));
     }
 
-    /// Applies the blank entry with which a leader begins its term, by notifying the lease clock. It does nothing before cluster
-    /// version 3, because leaders then log no renewals.
+    /// Tells the lease clock that a new term has begun, when the leader's first, blank entry is applied. It does nothing below
+    /// cluster version 3, in which leaders log no renewals.
     pub(crate) fn begin_term(&mut self) -> Result<(), StateError> {
         if admissions::cluster_version(self.tables)? >= ClusterVersion::THIRD {
             self.leases.push(LeaseChange::TermBegan);
@@ -54,7 +55,8 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Ends a lease with its keys, or with as many of them as one request deletes.
+    /// Revokes a lease and deletes its keys. If they exceed one request's delete limit, the lease is only marked as ending, and
+    /// the reply's `more` flag asks for another request.
     pub(super) fn revoke_lease(&mut self, id: i64, request: &Request) -> Result<LeaseRevocation, Failure> {
         let lease = self.lease(id.cast_unsigned())?.ok_or(KvError::LeaseNotFound)?;
         let mut context = WriteContext::new(self.head.revisions.current, request);
@@ -95,7 +97,7 @@ impl Applier<'_> {
         Ok(id)
     }
 
-    /// Moves a key from one lease to another; 0 is none.
+    /// Moves a key from the lease `from` to the lease `to` in the index of leases' keys. The ID 0 means no lease.
     pub(super) fn attach(&mut self, key: &[u8], from: u64, to: u64) {
         if from == to {
             return;

@@ -1,9 +1,9 @@
-//! The commands of release 0.1.0, which its log entries still hold after a [migration](crate::offline::migration).
+//! Decodes and applies the commands of release 0.1.0, which remain in the log after a [migration](crate::offline::migration).
 //!
-//! An old command is applied by the rules of its release, whenever and wherever that happens.
+//! Every node and every build applies such a command by the rules of release 0.1.0.
 //!
 //! # Invariants
-//! The structures and limits in this module are those of a release. They must never change.
+//! The structures and limits in this module are those of release 0.1.0. They must never change.
 
 pub(crate) mod apply;
 pub(crate) mod command;

@@ -4,8 +4,8 @@
 //! # Invariants
 //! - Redeeming a ticket consumes one of its uses and assigns one node ID, both or neither. If the same node asks again with the
 //!   same ticket, it gets the same answer and consumes no further use.
-//! - An ID is never assigned twice, and neither is an ID that a member has had.
-//! - At most `JOIN_TICKETS_MAX_COUNT` tickets and `PEERS_MAX_COUNT` nodes are kept, and the public keys of
+//! - A newly assigned ID has never been assigned before, and has never belonged to a member.
+//! - The state keeps at most `JOIN_TICKETS_MAX_COUNT` tickets, `PEERS_MAX_COUNT` nodes, and the public keys of
 //!   `FORMER_MEMBERS_MAX_COUNT` former members.
 //! - Only members have a record of a pending removal (a departure). Only members and former members have a record of their machine.
 
@@ -30,8 +30,8 @@ use crate::types::StoredMembership;
 /// The most unexpired join tickets that a cluster may have. Each is a row in the state of every member.
 pub(super) const JOIN_TICKETS_MAX_COUNT: usize = 1_024;
 
-/// How long the cluster remembers expired tickets, and nodes that redeemed a ticket but have not joined. During this time, such
-/// a ticket is refused as expired, and such a node can still join.
+/// How long the cluster remembers expired tickets, and nodes that redeemed a ticket but have not joined. During this time, an
+/// expired ticket is refused as expired rather than as unknown, and such a node can still join.
 pub(super) const JOIN_REMEMBERED_MS: u64 = 24 * 60 * 60 * 1_000;
 
 /// The most removed members whose public keys the cluster remembers and refuses. Beyond this number, the member that was removed
@@ -76,8 +76,9 @@ impl Applier<'_> {
         Ok(AdmissionReply::default())
     }
 
-    /// Applies a change of the membership. The record that admitted a removed member is deleted, so that node can return only
-    /// under a new ID. Its public key is kept, so that nodes which join later also know that it was removed.
+    /// Applies a change of the membership, and updates the nodes' admission records to match. A removed member's record is
+    /// deleted, so that node can return only under a new ID. Its public key is kept, so that nodes which join later also know
+    /// that it was removed.
     pub(crate) fn membership(&mut self, membership: &StoredMembership) -> Result<(), StateError> {
         let now = members_of(membership);
         for (node_id, admitted) in admissions::nodes(self.tables)? {
@@ -219,9 +220,10 @@ impl Applier<'_> {
         Ok(node_id)
     }
 
-    /// Records how often a member has started, and the cluster version that its build supports. The report is ignored if its
-    /// `incarnation` (the random ID of the data directory) differs from the recorded one, because the node has then lost its
-    /// data directory.
+    /// Records how often a member has started, and the cluster version that its build supports.
+    ///
+    /// The report is ignored if its start count is not higher than the recorded one. It is also ignored if its `incarnation`
+    /// (the data directory's random ID) differs from the recorded one, because the node has then lost its data directory.
     fn record_member(&mut self, member: &MemberRecord) -> Result<(), StateError> {
         let MemberRecord { incarnation, starts, .. } = *member;
         let (node_id, supports) = (NodeId(member.node_id), ClusterVersion(member.supports));
@@ -251,10 +253,11 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Removes and returns the record that admits a member's public key under a second node ID, if there is one.
+    /// Removes and returns a leftover admission record that has a member's public key but a different node ID, if there is one.
+    /// It does nothing below cluster version 4.
     ///
-    /// A delayed join request from the machine's previous process can cause this, by replacing the node's admission record just
-    /// before the node becomes a member.
+    /// A delayed join request from the machine's previous process can leave such a record. It replaces the node's admission
+    /// record just before the node becomes a member.
     fn take_pending(&mut self, key: &PublicKey) -> Result<Option<Admitted>, StateError> {
         if admissions::cluster_version(self.tables)? < ClusterVersion::FOURTH {
             return Ok(None);
@@ -266,8 +269,8 @@ impl Applier<'_> {
         }))
     }
 
-    /// Raises the cluster's version if all members support the new one. A member may lack that support if it joined after the
-    /// leader decided to raise the version.
+    /// Raises the cluster's version if all members support the new one. The leader has checked that already, but a member with
+    /// an older build may have joined since.
     fn raise_version(&mut self, version: ClusterVersion) -> Result<(), StateError> {
         let nodes = admissions::nodes(self.tables)?;
         let supports = |(node_id, public_key): (&NodeId, &PublicKey)| {

@@ -2,28 +2,28 @@
 //!
 //! Guarantees for clients that used this store, or the backup's cluster, before the restore:
 //!
-//! - All restored keys are modified at one revision, `RESTORE_REVISION_GAP` above the revisions of the store
-//!   and the backup. No client has seen that revision, so a comparison with a `mod_revision` that was read
-//!   earlier fails.
-//! - The history before that revision is gone, as after a compaction. A client that reads or watches from an
-//!   older revision gets that error, and reads again.
-//! - The leases of the restored keys return with their full time to live, and all other leases end. A key
-//!   whose holder has died must still expire.
-//! - This store's sessions stay, so that a retry gets its original reply. An unknown session may be retrying
-//!   a write that the backup already contains. So it is refused as expired if its `since` is below that
-//!   revision.
+//! - All restored keys are modified at one revision, the restore's revision, which is `RESTORE_REVISION_GAP` above the revisions
+//!   of the store and the backup. No client has seen that revision, so a comparison with a `mod_revision` that was read earlier
+//!   fails.
+//! - The history before the restore's revision is gone, as after a compaction. A client that reads or watches from an older
+//!   revision gets a `Compacted` error, and reads again.
+//! - The leases of the restored keys return with their full time to live, so a key whose holder has died still expires. All
+//!   other leases end.
+//! - This store's sessions stay, so that a retry gets its original reply. An unknown session may be retrying a write that the
+//!   backup already contains. So it is refused as expired if its `since`, a revision that its client had seen, is below the
+//!   restore's revision.
 //!
-//! From cluster version 3 on a restore may have a [`catalog`]. That brings leases without keys, users, roles and clients,
-//! and can ask for another store's revisions to be continued ([`import`]). Only then do the first two guarantees differ.
+//! From cluster version 3 on, a restore may have a [`catalog`], which adds users, roles, clients, and leases that have no keys.
+//! A catalog can also ask to keep the revision numbers of the backup's store ([`import`]). The first two guarantees differ only
+//! in that case.
 //!
 //! Until the commit, reads and writes continue as if there were no restore. The commit discards those writes.
 //!
 //! # Invariants
-//! - No restore brings the revision, or a key's version, near the end of its 64 bits.
+//! - No restore brings the revision, or a key's version, close to overflowing its 64 bits.
 //! - A step has no more rows than one request holds. The commit takes the same time however many keys are staged.
-//! - Each step has the same effect however often, and however late, it is applied: a chunk that is staged is
-//!   not staged again, a restore that is committed is not committed again, and a step of a restore that
-//!   another one has superseded has none.
+//! - A repeated or delayed step is harmless. A chunk is staged only once, and a restore is committed only once. A step has no
+//!   effect once another restore has superseded its own.
 
 mod catalog;
 mod import;
@@ -120,7 +120,7 @@ impl Applier<'_> {
         if number > expected {
             return Ok(Err(KvError::RestoreOutOfOrder { given: number, expected }));
         }
-        // The rows may be compressed in the log. They are expanded first, because the checksum and the size limits apply to the
+        // The rows may be compressed in the log. Decompress them first, because the checksum and the size limits apply to the
         // uncompressed rows.
         let original_bytes = self.original_bytes;
         let packed = (original_bytes != 0).then_some(rows);
@@ -172,8 +172,8 @@ impl Applier<'_> {
         Ok(Ok(self.restore_reply(false)))
     }
 
-    /// Writes a key of a backup to the restore's staging tables. The rows' checksums are computed for the final tables, not for the staging
-    /// tables.
+    /// Writes a key of a backup to the restore's staging tables. The rows' checksums are computed for the final tables, because
+    /// the commit swaps the staging tables in without rewriting them.
     pub(crate) fn stage(&mut self, row: &BackupRow<'_>, value: Value<'_>, change: ChangeId) {
         let BackupRow { create_revision, version, lease, .. } = *row;
         let live = KeyMeta { create_revision, changed: change, version, lease };
@@ -277,7 +277,9 @@ impl Applier<'_> {
         Ok(Ok(self.restore_reply(false)))
     }
 
-    /// Moves the store to `revision`, which no client has seen, and marks all earlier revisions as compacted.
+    /// Sets the store's revision to `revision`, which no client has seen, and marks all earlier revisions as compacted. It
+    /// records the restore `id` as committed. From then on, an unknown session that began before `revision` is refused as
+    /// expired.
     fn restart_history_at(&mut self, revision: Revision, id: RestoreId) {
         self.head.revisions.current = revision;
         self.head.revisions.compacted = revision;

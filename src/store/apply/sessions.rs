@@ -1,16 +1,16 @@
 //! Sessions, which ensure that a retried write is applied only once and gets its original reply.
 //!
-//! The number of sessions is limited, so the least recently used one is forgotten. The store then no longer knows which writes
-//! of that session it has applied, but must still never apply one again. This is why it never does:
+//! The number of sessions is limited, so the least recently used one is forgotten. The store then no longer knows which of that
+//! session's writes it has applied. These rules ensure that it still never applies one twice:
 //!
 //! - Each write carries `since`, a revision that its client had seen before it first sent the write. So the store's revision was
-//!   at least `since` when the write was applied. The session records the store's revision from just *before* its last write,
-//!   which is therefore at least the `since` of all its writes.
+//!   at least `since` when the write was applied. The session records the store's revision from just *before* its last write.
+//!   That recorded revision is therefore at least the `since` of all its writes.
 //! - A write of an unknown session is refused if its `since` is below a floor, `forgotten`. When a session is forgotten, the
 //!   floor rises above the revision that the session recorded. So all retries of that session's writes are refused from then on.
-//! - A client that reads the current revision must be able to begin a session. But if nothing has changed since before the
-//!   forgotten session's last write, the floor exceeds the store's revision by one. The store's revision is then raised to the
-//!   floor, without any change of keys.
+//! - A client that reads the current revision must be able to begin a session, so the floor must not exceed the store's
+//!   revision. It would exceed it by one if the revision has not moved since the forgotten session recorded it. The store's
+//!   revision is then raised to the floor, without any change of keys.
 //!
 //! # Invariants
 //! There are at most [`limits::SESSIONS_MAX_COUNT`] sessions. Their replies exceed [`limits::SESSION_REPLIES_MAX_BYTES`] by at
@@ -87,8 +87,8 @@ impl Applier<'_> {
         if since < forgotten {
             return Err(KvError::SessionExpired { forgotten });
         }
-        // A `since` above the current revision is refused, because no client can have seen that revision. Otherwise a retry
-        // could still look new after its session was forgotten, and be applied twice.
+        // `since` must be a revision that the client has seen, so it cannot be above the current one. If it were accepted, a
+        // retry could still pass the check above after its session was forgotten, and be applied twice.
         if since > current {
             return Err(KvError::FutureRevision { requested: since, current });
         }
@@ -110,8 +110,8 @@ impl Applier<'_> {
         let from_first = (Bound::Included(&first[..]), Bound::Unbounded);
         let oldest = self.tables.rows(Table::SessionOrder, from_first)?.next();
         let (stamp, id) = oldest.expect("sessions that are counted are in the order of use")?;
-        // The rows of `Table::SessionOrder` have no checksum, so each session's own row repeats its key in that table (its
-        // stamp). Comparing the two keeps a corrupt row from making this replica forget a different session than the other
+        // Verify the `Table::SessionOrder` row, which has no checksum. Its key (the stamp) is repeated in the session's own row,
+        // and the two must match. Otherwise a corrupt row could make this replica forget a different session than the other
         // replicas.
         let Some(sealed) = self.tables.get(Table::Sessions, &id)? else {
             return Err(out_of_order(&stamp));

@@ -1,7 +1,7 @@
 //! Reads a range of keys as a part of a write, such as a transaction. All keys that are read go into the write's reply.
 //!
-//! A write is refused if its reads exceed its [`Budget`]. So changing what is counted here, or in which order, would change the
-//! outcome of logged writes. Both must stay as they are.
+//! A write is refused if its reads exceed its [`Budget`]. What this module charges to the budget, and in which order, must never
+//! change, because that would change the outcome of writes that are already logged.
 
 use aspen_model::{KeyValue, KvError, RangeRequest, RangeResponse, SortTarget, limits};
 use bytes::Bytes;
@@ -60,13 +60,13 @@ pub(super) fn read(
     refusal.map_or(Ok(response), |refusal| Err(refusal.into()))
 }
 
-/// A response that is being filled.
+/// Builds the response to a range read inside a write, one key at a time, and charges the keys to the write's budget.
 struct Whole<'r> {
     tables: &'r Tables,
     request: &'r RangeRequest,
     order: Option<Order>,
     response: RangeResponse,
-    /// If the request asks for sorting, the keys that may end up in the response. They are not sorted yet.
+    /// The candidate keys for a sorted response, in no particular order yet. It stays empty if the request asks for no sorting.
     unsorted: Vec<(KeyValue, KeyMeta)>,
     unsorted_bytes: usize,
     keys_max_count: usize,
@@ -74,7 +74,8 @@ struct Whole<'r> {
 }
 
 impl Whole<'_> {
-    /// Counts a key, and keeps it if it belongs to the response.
+    /// Counts a scanned key, and keeps it for the response if it passes the request's filters and limit. An inner error means
+    /// that the write has exceeded its budget.
     fn add(&mut self, key: &[u8], live: KeyMeta) -> Result<Result<(), KvError>, StateError> {
         if let Err(refusal) = self.budget.scan(key.len()) {
             return Ok(Err(refusal));
@@ -104,8 +105,8 @@ impl Whole<'_> {
     fn add_candidate(&mut self, order: Order, kv: KeyValue, live: KeyMeta) -> Result<(), KvError> {
         self.unsorted_bytes += cost(&kv);
         self.unsorted.push((kv, live));
-        // Keys beyond the request's limit are dropped only once twice the limit was collected, so that dropping them costs no
-        // more than scanning them.
+        // Drop the surplus keys only once twice the request's limit has been collected. Dropping them in bulk keeps the cost
+        // proportional to that of the scan.
         let is_due = self.unsorted.len() / 2 >= self.keys_max_count;
         if is_due || self.unsorted_bytes / 2 > self.budget.returned_bytes.left() {
             self.prune(order);

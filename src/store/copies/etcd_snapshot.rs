@@ -1,11 +1,12 @@
-//! etcd's snapshot files, as `etcdctl snapshot save` stores them: a bbolt database, followed by its SHA-256.
+//! Reads and writes etcd's snapshot files, as `etcdctl snapshot save` stores them: a bbolt database, followed by its SHA-256.
 //!
-//! `bolt` reads and writes the database's pages, and `buckets` says what etcd keeps in them. `writer` makes such a
-//! database of a state. `reader` converts a snapshot into a [backup](super::backup), so there is one way to restore.
+//! `bolt` reads and writes the database's pages, and `buckets` describes what etcd keeps in them. `writer` exports Aspen's state
+//! as such a database. `reader` converts an etcd snapshot into an Aspen [backup](super::backup), so that both are restored by
+//! the same code.
 //!
 //! # Invariants
 //! - Memory does not grow with the number or the size of the keys, in either direction.
-//! - A store that needs credentials still needs them after a conversion.
+//! - If authentication is enabled before a conversion, it is still enabled afterwards.
 
 mod bolt;
 mod buckets;

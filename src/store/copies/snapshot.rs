@@ -1,10 +1,11 @@
-//! Snapshots, which are files that hold a complete state. They are built locally or received from a peer.
+//! Snapshots, which are files that hold a complete copy of the state. They are built locally or received from a peer.
 //!
-//! A snapshot is read from the file while it is sent, which may begin before it is complete. A received one
-//! is a temporary file until every byte of it was verified and the state machine has taken it. If its transfer is cut,
-//! the file stays, and the next transfer of the same snapshot continues it.
+//! A sender streams a snapshot from its file, and may start before the file is completely written. A received snapshot stays in
+//! a temporary file until it is fully verified and the state machine has accepted it. If a transfer is interrupted, that file is
+//! kept, and the next transfer of the same snapshot resumes it.
 //!
 //! # Invariants
+//!
 //! A chunk that is sent has at least one byte and at most `SNAPSHOT_PIECE_BYTES`.
 
 use std::io::{self, BufReader, Read};
@@ -33,16 +34,18 @@ use growing::GrowingFile;
 pub use growing::SNAPSHOT_PIECE_BYTES;
 pub use partial::Receiving;
 
-/// Up to this size of the state's file, all rows are read to compute whether a snapshot or backup fits onto the disk. Above it,
-/// the file's size serves as the estimate. Measuring a snapshot stops the applying of log entries for a second or two.
+/// The largest state file for which the size of a snapshot or backup is measured by reading all rows. That size is needed to
+/// check for enough disk space. For a larger state, the file's size serves as the estimate. Measuring a snapshot pauses the
+/// applying of log entries for a second or two.
 pub const SNAPSHOT_MEASURE_MAX_BYTES: u64 = 1024 * 1024 * 1024;
 
 /// An incoming snapshot is written back to the disk each time this many bytes have arrived. Writing back much more at once would
 /// delay the log syncs of any member on the same disk.
 const RECEIVE_STEP_BYTES: u64 = 2 * 1024 * 1024;
 
-/// A handle to a snapshot's file, which stays readable after it is unlinked. Clones share the file. A durable checkpoint of the
-/// state can also serve as Raft's snapshot. The handle then has no file, and reads fail.
+/// A handle to a snapshot's file, which stays readable after it is unlinked. Clones share the file.
+///
+/// The handle has no file if a durable checkpoint of the state database serves as Raft's snapshot. Reads then fail.
 #[derive(Clone, Debug)]
 pub struct SnapshotData(Option<Arc<SnapshotFile>>);
 
@@ -80,9 +83,10 @@ impl SnapshotData {
         self.content().is_ok_and(GrowingFile::is_complete)
     }
 
-    /// Waits until the file is completely written. The caller limits the time.
+    /// Waits until the file is completely written. There is no timeout, so the caller must apply one.
     ///
     /// # Errors
+    ///
     /// If the snapshot has no file, or writing the file has failed.
     pub async fn completed(&self) -> io::Result<()> {
         self.content()?.clone().bytes_after(u64::MAX).await.map(drop)
@@ -96,17 +100,18 @@ impl SnapshotData {
         self.0.as_ref().map(|file| file.content.file.clone())
     }
 
-    /// Its length in bytes so far.
+    /// The number of bytes written to the snapshot's file so far, or 0 if there is no file.
     pub fn len(&self) -> u64 {
         self.content().map_or(0, GrowingFile::len)
     }
 
-    /// Whether it has no bytes.
+    /// Whether the snapshot has no bytes so far.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Its bytes in order, as they are written. Each chunk is read when it is asked for, off the async threads.
+    /// Streams the snapshot's bytes in order, waiting for more while the file is still being written. Each chunk is read on
+    /// demand, on a blocking thread.
     pub fn chunks(self) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
         self.chunks_from(0)
     }
@@ -170,7 +175,7 @@ fn not_written() -> io::Error {
     io::Error::other("the snapshot is not written yet")
 }
 
-/// The bytes of a snapshot, from its start.
+/// A sequential reader of a snapshot's file, with its own offset.
 #[derive(Clone, Debug)]
 pub(crate) struct SnapshotBytes {
     file: Option<Arc<dyn DiskFile>>,
@@ -212,7 +217,7 @@ impl Read for SnapshotBytes {
     }
 }
 
-/// Where snapshots from peers are received.
+/// Receives snapshots from peers into the snapshot directory.
 #[derive(Clone, Debug)]
 pub struct SnapshotInbox(Arc<SnapshotDir>);
 
@@ -231,13 +236,14 @@ impl SnapshotInbox {
         Ok(IncomingSnapshot { file, len: 0, step_began_at: 0 })
     }
 
-    /// Begins to receive a snapshot. If an earlier transfer of the same snapshot was cut, this one continues after its intact
-    /// chunks. Partial files of other snapshots are removed.
+    /// Begins to receive a snapshot. If an earlier transfer of the same snapshot was interrupted, this one continues after the
+    /// intact chunks that were already received. Partial files of other snapshots are removed.
     ///
     /// The call first waits until the previous transfer has ended and its snapshot is installed, so the caller must apply a
     /// timeout. If the sender is still writing the snapshot, `checksum` is `None` and `len` is an upper limit.
     ///
     /// # Errors
+    ///
     /// If the file cannot be created or opened.
     pub async fn resume(&self, meta: SnapshotMeta, len: u64, checksum: Option<u32>) -> io::Result<Resumed> {
         let dir = self.0.clone();
@@ -326,11 +332,12 @@ impl IncomingSnapshot {
         written
     }
 
-    /// Makes the received file durable, without verifying it.
+    /// Syncs the received file to disk and returns a handle to it. The content is not verified.
     ///
     /// # Errors
-    /// If the sync fails, or an earlier transfer has left further bytes in the file. The file is then
-    /// deleted.
+    ///
+    /// If the sync fails, or the file is longer than the received snapshot because an earlier transfer left extra bytes. The
+    /// file is then deleted.
     pub async fn finish(self) -> io::Result<SnapshotData> {
         let Self { file, len, .. } = self;
         let data = runtime::blocking(move || file.finish()).await??;

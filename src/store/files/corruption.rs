@@ -19,12 +19,13 @@ use tracing::error;
 use super::format::record::DecodeProblem;
 use crate::suggest;
 
-/// The advice at the end of each error that says that a node cannot start with its log, state or metadata. It warns against
-/// restoring a copy of the data directory, because the member would forget votes and entries that it has acknowledged since the
-/// copy.
+/// The advice that ends every error about a log, state or metadata that the node cannot start with. It warns against restoring a
+/// copy of the data directory, because the member would forget the votes and entries that it has acknowledged since the copy was
+/// made.
 const WHAT_TO_DO: &str = "Run `aspen-node repair --data-dir DIR`: it repairs what it can, or prints how to replace the node. Restore a copy of the data directory instead only if this is the cluster's only node: a member of a larger cluster would forget writes and votes that it has acknowledged";
 
-/// The remedy for a data directory that a node cannot start with.
+/// Returns advice for the operator when a node cannot start from the data directory `dir`. The advice includes the repair
+/// command for `dir`.
 pub fn what_to_do(dir: &Path) -> String {
     WHAT_TO_DO.replacen("DIR", &suggest::quoted_absolute(dir), 1)
 }
@@ -73,7 +74,7 @@ pub enum FaultLocation {
     Row {
         /// The table.
         table: String,
-        /// The row's key, with what is not printable in ASCII escaped.
+        /// The row's key. Bytes that are not printable ASCII are escaped.
         key: String,
     },
     /// A part of a snapshot, such as `chunk 3`.
@@ -92,7 +93,8 @@ impl StorageFault {
         Self { kind: Kind::Failed, ..Self::new(file, place, problem) }
     }
 
-    /// Classifies an I/O error. Invalid data and a truncated file count as corruption.
+    /// Creates a fault from an I/O error. `InvalidData` and `UnexpectedEof` (a truncated file) count as corruption, and all
+    /// other errors as I/O failures.
     pub(crate) fn of_io(file: &Path, place: FaultLocation, error: &io::Error) -> Self {
         match is_io_failure_kind(error.kind()) {
             true => Self::failure(file, place, error),
@@ -108,13 +110,14 @@ impl StorageFault {
         }
     }
 
-    /// Classifies the problem of a record as corruption or as a newer format.
+    /// Creates a fault for a record that could not be decoded. Depending on `problem`, the record counts as corrupt or as
+    /// written by a newer Aspen.
     pub(crate) fn of_record(file: &Path, place: FaultLocation, problem: &DecodeProblem) -> Self {
         let kind = if problem.is_corruption() { Kind::Damaged } else { Kind::Newer };
         Self { kind, ..Self::new(file, place, problem) }
     }
 
-    /// Whether the data is corrupt. Otherwise the disk fails or is full, or this build is too old.
+    /// Whether the data is corrupt. If not, the fault is a failing or full disk, or data that a newer Aspen wrote.
     pub fn is_corruption(&self) -> bool {
         self.kind == Kind::Damaged
     }
@@ -127,8 +130,8 @@ impl FaultLocation {
     }
 }
 
-/// Runs `look`, which reads a database, and reports a panic in it as corruption of `file`. A page that was already corrupt when
-/// it was first read can make redb's assertions fail.
+/// Runs `look`, which reads a database, and converts any panic into a corruption error for `file`. redb's assertions can fail on
+/// a page that was already corrupt when it was first read.
 pub(crate) fn panic_as_corruption<T>(
     file: &Path,
     look: impl FnOnce() -> Result<T, StorageFault>,
@@ -137,7 +140,8 @@ pub(crate) fn panic_as_corruption<T>(
         .unwrap_or_else(|panic| Err(StorageFault::new(file, FaultLocation::File, panic_message(&*panic))))
 }
 
-/// Signals the first corruption or disk failure of a store. Clones share the alarm.
+/// An alarm that storage code raises when it finds corruption or a disk failure, so that the node stops. It keeps the first
+/// fault that is reported. Clones share the alarm.
 #[derive(Clone, Debug, Default)]
 pub struct CorruptionAlarm(Arc<Alarm>);
 

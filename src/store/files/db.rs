@@ -1,7 +1,7 @@
 //! Opens and creates redb database files, and refuses incomplete ones.
 //!
 //! A new file is created under a temporary name and renamed once it is complete. So if anything is missing from the file later,
-//! the file is corrupt. The missing part must never be recreated silently, because the node would forget what it has
+//! the file is corrupt. Missing data must never be silently recreated as empty, because the node would forget what it has
 //! acknowledged.
 
 pub(crate) mod checksummed_file;
@@ -64,10 +64,11 @@ impl OpenDatabaseError {
     }
 }
 
-/// Opens the database at `path`. If there is none, it is created and filled by `init`.
+/// Opens the database at `path`. If there is none, it first creates one and calls `init` to write the initial content.
 ///
 /// # Errors
-/// The file cannot be opened, is locked, foreign or corrupt, or cannot be made.
+///
+/// If the file cannot be created or opened, is locked by another process, is corrupt, or is not an Aspen database.
 pub fn open_or_create(
     disk: &dyn Disk,
     path: &Path,
@@ -79,8 +80,10 @@ pub fn open_or_create(
     guarded(path, || Ok(builder(path, cache_bytes).create_with_backend(file)?))
 }
 
-/// Opens the existing database at `path`. Its blocks are verified on every read. A file of up to
-/// `whole_check_max_bytes` is also verified completely now.
+/// Opens the existing database at `path`. Its blocks are verified on every read, and corruption raises `alarm`.
+///
+/// The whole file is also verified now if it has at most `whole_check_max_bytes`, or if its header does not allow verifying each
+/// page at its first read.
 pub(crate) fn open_checked(
     disk: &Arc<dyn Disk>,
     path: &Path,
@@ -101,8 +104,8 @@ pub(crate) fn open_checked(
     on_checked(file, path, cache_bytes, check)
 }
 
-/// Creates an empty database at `path`, which must not exist. Its blocks are verified on every read. Reports
-/// of corruption name `final_path`, to which the caller renames the file.
+/// Creates an empty database at the temporary `path`, which must not exist. Its blocks are verified on every read. The caller
+/// later renames the file to `final_path`, so corruption reports already use that name.
 pub(crate) fn create_checked(
     disk: &Arc<dyn Disk>,
     path: &Path,
@@ -156,8 +159,8 @@ fn create_if_missing(
     Ok(())
 }
 
-/// Runs `access`, and converts its error into one that names the file. A panic counts as corruption, because
-/// redb's assertions fail on corrupt files.
+/// Runs `access`, which uses the database at `path`, and converts a redb error into an `OpenDatabaseError` for that path. A
+/// panic is caught and reported as corruption, because redb's assertions fail on corrupt files.
 pub(crate) fn guarded<T>(
     path: &Path,
     access: impl FnOnce() -> Result<T, redb::Error>,
@@ -196,7 +199,7 @@ fn create(
     disk.sync_dir(disk::parent(path)).map_err(io)
 }
 
-/// The temporary path of a database until it is complete.
+/// Returns the temporary path at which the database for `path` is built, until it is complete and is renamed.
 pub(crate) fn unfinished(path: &Path) -> PathBuf {
     path.with_extension("redb.new")
 }
@@ -213,7 +216,7 @@ fn builder(path: &Path, cache_bytes: usize) -> Builder {
     builder
 }
 
-/// Converts an error of redb into one that names the file.
+/// Converts a redb error into the matching `OpenDatabaseError` for the file at `path`.
 pub(crate) fn explain(path: &Path, error: redb::Error) -> OpenDatabaseError {
     if let redb::Error::Io(source) = &error
         && let Some(found) = source.get_ref().and_then(|inner| inner.downcast_ref::<StorageFault>())
@@ -233,7 +236,8 @@ pub(crate) fn explain(path: &Path, error: redb::Error) -> OpenDatabaseError {
 }
 
 impl StorageFault {
-    /// Converts this into the I/O error that a read of the database returns. Its kind is `InvalidData` only for corruption.
+    /// Wraps this fault in an `io::Error`, for a failed read of the database file. The error's kind is `InvalidData` for
+    /// corruption, and `Unsupported` otherwise.
     fn into_read_error(self) -> io::Error {
         let kind = if self.is_corruption() { io::ErrorKind::InvalidData } else { io::ErrorKind::Unsupported };
         io::Error::new(kind, self)

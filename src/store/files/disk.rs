@@ -1,10 +1,8 @@
-//! The interface to the file system, through which the log, the state, the metadata and snapshots reach a
-//! disk.
+//! The file system interface, which all I/O for the log, the state, the metadata and snapshots goes through.
 //!
-//! There are three disks: the [real one](real), [`MemoryDisk`] for a node in memory, and `SimulatedDisk` for
-//! tests, whose power can be cut at any operation. Callers must never assume more than file systems promise.
-//! A write is durable once its file was synced. A creation, rename or removal is durable once its directory
-//! was synced.
+//! It has three implementations: the [real one](real), [`MemoryDisk`] for an in-memory node, and `SimulatedDisk` for tests,
+//! which can simulate a power cut at any operation. Callers must never assume more than file systems promise. A write is durable
+//! once its file was synced. A creation, rename or removal is durable once its directory was synced.
 
 use std::fmt;
 use std::io;
@@ -34,7 +32,7 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// If the path cannot be checked.
     fn exists(&self, path: &Path) -> io::Result<bool>;
 
-    /// How long the next sync takes, in the time of the simulation.
+    /// Returns how much simulated time the next sync takes.
     #[cfg(madsim)]
     fn sync_time(&self) -> std::time::Duration;
 
@@ -50,10 +48,11 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// If the directory cannot be read.
     fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>>;
 
-    /// Makes a file that must not be there yet.
+    /// Creates a new, empty file.
     ///
     /// # Errors
-    /// If the file exists, or cannot be created.
+    ///
+    /// If the file already exists, or cannot be created.
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>>;
 
     /// Like [`Self::create`], but only the owner may read the file.
@@ -95,25 +94,29 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// If the file does not exist, or its size cannot be read.
     fn allocated_bytes(&self, path: &Path) -> io::Result<u64>;
 
-    /// The bytes that this process may still write to the file system of `path`. A file system that reports
-    /// no size has no limit.
+    /// Returns the free space that this process can use on the file system that holds `path`. A file system that reports no size
+    /// is treated as unlimited.
     ///
     /// # Errors
+    ///
     /// If the file system cannot be queried.
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
 
-    /// Allocates a data directory's emergency reserve: a file that is deleted when its log or a database finds the disk full.
+    /// Creates the emergency reserve of the data directory `dir`. The reserve is a file that only occupies disk space, and is
+    /// deleted to free that space when a log or database write finds the disk full.
     ///
     /// # Errors
+    ///
     /// If the reserve cannot be allocated now.
     fn allocate_emergency_reserve(&self, dir: &Path) -> io::Result<()>;
 
-    /// Frees the emergency reserve, because the disk is full. Returns whether there was one.
+    /// Deletes the emergency reserve file in `dir`, to free its space when the disk is full. Returns whether there was one.
     fn free_emergency_reserve(&self, dir: &Path) -> bool;
 
-    /// Makes an empty file for a database, which must not be there yet.
+    /// Creates a new, empty file for a redb database. The file must not exist yet.
     ///
     /// # Errors
+    ///
     /// Those of [`Self::create`].
     fn create_database(&self, path: &Path) -> io::Result<Box<dyn StorageBackend>>;
 
@@ -141,7 +144,8 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// If there is no such directory, or a part of it cannot be removed.
     fn remove_dir_all(&self, dir: &Path) -> io::Result<()>;
 
-    /// Removes a file if it exists, and returns no error. Inside the async runtime, the removal may finish after this call returns.
+    /// Removes a file if it exists, ignoring any error. If called inside the async runtime, the removal may finish after this
+    /// call returns.
     fn discard(&self, path: &Path);
 
     /// Like [`Self::discard`], for a file that the caller has open. The handle is closed only after the file is unlinked, so
@@ -150,27 +154,30 @@ pub trait Disk: fmt::Debug + Send + Sync {
         self.discard(path);
     }
 
-    /// Makes the names in a directory durable.
+    /// Syncs a directory, which makes the creations, renames and removals of its files durable.
     ///
     /// # Errors
-    /// If the sync fails. The names may then not be durable.
+    ///
+    /// If the sync fails. Those changes may then not be durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 }
 
 /// The lock on a directory, which is released when it is dropped.
 pub type DirLock = Box<dyn fmt::Debug + Send + Sync>;
 
-/// An open file. It stays readable when its name goes away.
+/// An open file. It stays readable after it is unlinked.
 pub trait DiskFile: fmt::Debug + Send + Sync {
-    /// Its length in bytes.
+    /// Returns the file's length in bytes.
     ///
     /// # Errors
+    ///
     /// If the length cannot be read.
     fn len(&self) -> io::Result<u64>;
 
-    /// Whether it holds nothing.
+    /// Whether the file's length is zero.
     ///
     /// # Errors
+    ///
     /// Those of [`Self::len`].
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
@@ -196,9 +203,10 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
         self.write_all_at(offset, &vec![0; usize::try_from(length).map_err(io::Error::other)?])
     }
 
-    /// Makes what was written durable, though not the file's name.
+    /// Makes the file's content durable. A new file's directory entry needs a separate sync of the directory.
     ///
     /// # Errors
+    ///
     /// If the sync fails. The data may then be lost, even if a later sync succeeds.
     fn sync(&self) -> io::Result<()>;
 
@@ -211,11 +219,12 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
         self.sync()
     }
 
-    /// Starts writing the file's dirty pages back to the disk, after waiting for the write-back that the previous call started.
+    /// Waits for the write-back that the previous call started, and then starts writing the file's dirty pages back to the disk.
     /// Unlike a sync, it does not guarantee durability.
     ///
     /// # Errors
-    /// Those of [`Self::sync`]. A later sync does not report an error again that this call has returned.
+    ///
+    /// Those of [`Self::sync`]. Each error is reported only once, so a later sync does not repeat it.
     fn write_behind(&self) -> io::Result<()> {
         self.sync()
     }
@@ -274,13 +283,13 @@ pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// Whether a file was not opened because the process, or the system, has too many open.
+/// Whether `error` means that the process or the system has run out of file descriptors.
 pub(crate) fn lacks_file_descriptors(error: &io::Error) -> bool {
     let error = Errno::from_io_error(error);
     error.is_some_and(|error| [Errno::MFILE, Errno::NFILE].contains(&error))
 }
 
-/// Does a write, and does it again if the disk was full and `make_room` has freed some space.
+/// Runs `write`. If it fails because the disk is full, calls `make_room` to free some space, and retries once if that returns `true`.
 pub(crate) fn with_room(
     write: impl Fn() -> io::Result<()>,
     make_room: impl FnOnce() -> bool,
@@ -302,10 +311,11 @@ pub fn remove_if_there(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     }
 }
 
-/// Replaces a small file durably, and in one step. Only its owner may read it.
+/// Atomically and durably replaces the content of a small file with `bytes`. Only the file's owner may read the new file.
 ///
 /// # Errors
-/// Those of the disk. The file then has its old content or the new one.
+///
+/// If a disk operation fails. The file then has either its old content or the new one.
 pub fn replace_file(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let new = replacement_path(path);
     // A leftover temporary file is removed instead of reused, because it would keep its old permissions.
@@ -324,7 +334,8 @@ pub fn replace_public_file(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Re
     write_and_rename(disk, &*disk.create(&new)?, path, bytes)
 }
 
-/// The path at which a file's replacement is written. A crash or an error may leave a file there.
+/// Returns the temporary path at which new content for `path` is written, before it is renamed to `path`. A crash or an error
+/// may leave a file there.
 pub fn replacement_path(path: &Path) -> PathBuf {
     path.with_extension("new")
 }
@@ -356,7 +367,7 @@ pub fn parent(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// The name of the metadata's file in a data directory. Must stay stable.
+/// The name of the node's metadata file in a data directory. Must stay stable.
 pub const METADATA_FILE: &str = "metadata.redb";
 
 /// The size and the free space of a file system.

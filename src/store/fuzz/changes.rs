@@ -1,4 +1,4 @@
-//! The fuzz target for the change files of backup chains.
+//! The fuzz target for change files, which hold the incremental changes that follow a full backup.
 
 use aspen_model::{BackupCatalog, BackupLease, Revision};
 
@@ -9,8 +9,8 @@ use crate::copies::backup::{
     BackupRow, ChainId, ChangeError, ChangeReader, ChangeRow, ChangeWriter, Position,
 };
 
-/// Fuzzes a change file of a backup chain. If the reader accepts the input, the writer must accept its rows too, and the written
-/// copy must have the same content.
+/// Fuzzes a change file, which is an incremental backup. If the reader accepts the input, the writer must accept its rows too,
+/// and the written copy must have the same content.
 pub fn change_file(input: &[u8]) -> bool {
     take(&mend(input, MAGIC, |rows| {
         let mut rest = &rows[..];

@@ -1,4 +1,4 @@
-//! The fuzz target for the chunks of a compressed backup, without their checksums.
+//! The fuzz target for a single compressed chunk of a backup. The input is the chunk's content, without a checksum.
 
 use aspen_model::{BackupOrigin, NodeId, Revision};
 
@@ -8,8 +8,8 @@ use crate::copies::backup::compressed::{EXPANDED_MAX_BYTES, expand};
 use crate::copies::backup::{BackupHeader, VERSION, rows_of};
 use crate::files::format::blocks::{BLOCK_HEAD_BYTES, ChunkWriter};
 
-/// Fuzzes one compressed chunk of a backup. The chunk must be refused or decompress within the size limit. A backup that holds
-/// the chunk must be refused or be restorable.
+/// Fuzzes one compressed chunk of a backup. The chunk must either be refused or decompress within the size limit. If it
+/// decompresses, it is wrapped in a backup file, which must either be refused or be restorable.
 pub fn backup_chunk(input: &[u8]) -> bool {
     let Ok(rows) = expand(input) else { return false };
     let keys = rows_of(&rows).count() as u64;
@@ -28,8 +28,8 @@ pub fn backup_chunk(input: &[u8]) -> bool {
     take_backup(&file)
 }
 
-/// Valid chunks for the fuzzer to start from. They have a key with a compressed value and a lease, and an uncompressed key that
-/// shares a prefix with it.
+/// A valid chunk for the fuzzer to start from. Its first key has a lease and a compressed value. Its second key shares a prefix
+/// with the first, and has an uncompressed value.
 pub fn chunk_seeds() -> Seeds {
     let first = b"\0\x05app/a\x02\x02\x01\x07\x3c\x01\x12\x01\0\x02\0\0\x1fa\x01\0\xff\xe7\x60aaaaaa";
     vec![("some", [&first[..], b"\x04\x01b\x02\x05\x03\0\0\0\x02hi"].concat())]

@@ -41,7 +41,7 @@ fn take_snapshot(input: &[u8]) -> bool {
         return false;
     };
     comes_back(&meta);
-    // Checking inconsistent rows may fail, but must not panic.
+    // The fuzzed rows may be inconsistent, so `check_rows` may return an error. It only must not panic.
     check_rows(&tables).ok();
     let mut written = Vec::new();
     if format::write(&tables, &mut written).is_ok() {

@@ -42,7 +42,7 @@ impl Store {
         store
     }
 
-    /// Applies a request as a member does with an entry of its log.
+    /// Applies a request the way a cluster member would: encodes it as a log entry, decodes that entry, and applies it.
     pub fn apply(&mut self, request: Request) -> Result<Reply, KvError> {
         let proposal = encode_request(&request)?;
         let decoded = decode_request(&proposal).expect("what was encoded can be decoded");
@@ -61,12 +61,12 @@ impl Store {
         }
     }
 
-    /// Answers a read.
+    /// Executes a range read against this store.
     pub fn read(&self, request: &RangeRequest) -> Result<(Revision, RangeResponse), KvError> {
         crate::mvcc::listing::read(&self.tables, request).expect("the state is whole")
     }
 
-    /// Checks every row, as the scrub does.
+    /// Runs the background scrub's consistency check on every row, and panics if a row fails.
     pub fn check(&self) {
         check_rows(&self.tables).expect("requests leave the state whole");
     }

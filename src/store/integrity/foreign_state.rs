@@ -9,14 +9,15 @@ use openraft::EntryPayload;
 use crate::metadata::Metadata;
 use crate::types::{Entry, SnapshotMeta, StoredMembership};
 
-/// The public keys of the nodes that a data directory's metadata knows, by which a state of another cluster is recognized.
+/// The public keys of all nodes that this node's metadata knows. They are compared with the membership in a state file, to
+/// detect a state that came from another cluster.
 pub struct KnownKeys {
     node_id: NodeId,
     keys: BTreeSet<PublicKey>,
 }
 
 impl KnownKeys {
-    /// The node's own key, and those of its peers and of former members.
+    /// Collects from `metadata` the public keys of this node, its peers and former members.
     pub fn of(metadata: &Metadata) -> Self {
         let peers = metadata.peers().into_iter().map(|peer| peer.info.public_key);
         let keys = peers.chain(metadata.once_members()).chain([metadata.public_key()]).collect();
@@ -26,8 +27,9 @@ impl KnownKeys {
     /// Whether `members`, the membership in a state file, belongs to another cluster. It does if it lists this node's ID, but
     /// none of the public keys that this node knows.
     ///
-    /// A new node also applies memberships from long before it joined, which can look the same. So a membership is never foreign
-    /// if it equals the one in this node's `snapshot`, or the one in `logged`, the entry at the same index in this node's log.
+    /// A new node also applies memberships from long before it joined, and those can meet the same condition. So `members` never
+    /// counts as foreign if this node's own `snapshot` or log has the same membership. `logged` is this node's log entry at the
+    /// membership's index.
     pub fn is_foreign(
         &self,
         members: &StoredMembership,

@@ -1,6 +1,7 @@
-//! Detects at startup that the log was purged beyond what the state has applied.
+//! Detects at startup that the log was purged beyond the last entry that the state has applied.
 //!
-//! The entries in between are then in neither, so the node has lost writes, and must be repaired.
+//! The entries between those two indexes are then missing from both the log and the state. So the node has lost writes, and must
+//! be repaired.
 
 use crate::state::StateMachine;
 use crate::wal::DiskLog;
@@ -8,7 +9,8 @@ use crate::wal::DiskLog;
 /// A gap between the end of the state and the start of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Gap {
-    /// The last entry in the state or in a snapshot; none if both are empty.
+    /// The index of the last entry that the state or a snapshot includes, whichever is higher. It is `None` if neither includes
+    /// any entry.
     pub applied: Option<u64>,
     /// The last entry that was purged from the log.
     pub purged: u64,

@@ -1,11 +1,12 @@
-//! Checks whether a log entry of another node is also part of this node's history (ADR 0064).
+//! Checks whether another node's log entry is also part of this node's history (ADR 0064).
 //!
-//! Log IDs alone cannot show that, because a leader whose disk was rolled back can reuse them for other entries. So this also
-//! compares the lineage that the state keeps: a running hash of all entries.
+//! Log IDs alone cannot show that, because a leader whose disk was rolled back can reuse them for other entries. So this module
+//! also compares lineages. A lineage is a running hash of all entries, which the state keeps.
 //!
 //! # Invariants
-//! - An answer is based on one version of the log. A call fails if entries are truncated or purged while it reads them.
-//! - [`Relation::Twin`] is returned only if two hashes differ.
+//!
+//! - Each answer is based on a single version of the log. A call fails if entries are truncated or purged while it reads them.
+//! - [`Relation::Twin`] is returned only if the two nodes have different hashes for the same log ID.
 
 #[cfg(test)]
 mod tests;
@@ -25,12 +26,12 @@ use crate::state::StateReader;
 use crate::types::LogId;
 use crate::wal::{DiskLogReader, Slot};
 
-/// The most running hashes (each a hash of all log entries up to an applied index) that are cached. Several are needed, because
-/// each lagging member is compared at its own index.
+/// The capacity of the cache of running hashes. A running hash covers all log entries up to one index. Several are cached,
+/// because each lagging member's history is compared at that member's own index.
 const REMEMBERED_MAX_COUNT: usize = 64;
 
-/// When this log's uncommitted entries are compared with another node's history, only the last entry from each leader is used.
-/// This limits the number of those leaders. The most recent ones are chosen.
+/// The most entries that `LogLineage::tail` returns for comparison with another node's history. It returns one for each leader
+/// that wrote uncommitted entries in this log, starting with the most recent leader.
 const TAIL_LEADERS_MAX_COUNT: usize = 16;
 
 /// A log entry's ID, with hashes that identify the history up to that entry. It is sent between nodes, so its encoding must stay
@@ -39,8 +40,8 @@ const TAIL_LEADERS_MAX_COUNT: usize = 16;
 pub struct Position {
     /// The entry.
     pub log_id: LogId,
-    /// The running hash of all entries up to this one, and the latest anchor. An anchor is the ID and the running hash of a
-    /// leader's first entry or first request. Below cluster version 5, this is `None`.
+    /// The running hash of all entries up to this one, and the latest anchor at or before this entry. An anchor records the log
+    /// ID and running hash of a leader's first entry or first request. The field is `None` below cluster version 5.
     pub lineage: Option<(u64, Anchor)>,
 }
 
@@ -53,8 +54,9 @@ impl From<LogId> for Position {
 /// Whether a node's history contains a given entry of another node. It is sent between nodes, so its encoding must stay stable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Relation {
-    /// The history has the entry. If the entry was purged from the log, this means only that nothing contradicts it: neither the
-    /// order of log IDs, nor the hashes that the state keeps of each leader's first entries (anchors).
+    /// The history has the entry. If that index was already purged from the log, this means only that no evidence against it was
+    /// found. The remaining evidence is the order of log IDs, and the hashes that the state keeps for each leader's first
+    /// entries (anchors).
     Contains,
     /// The history ends before the entry, or has another ID at its index.
     Lacks,
@@ -68,8 +70,9 @@ impl Applied {
         self.anchors.iter().rev().find(|anchor| anchor.log_id.index <= index).copied()
     }
 
-    /// Whether this node's history included the entry `other`, at an index that this node has purged from its log. `later` is an
-    /// entry of this node at or after that index.
+    /// Compares another node's entry, `other`, with this node's history when this node has already purged that index from its
+    /// log. It returns `Contains` unless the two nodes' anchors (hashes kept for each leader's first entries) differ, or `other`
+    /// has a greater log ID than `later`. `later` is an entry of this node at or after that index.
     fn relation_to_purged(&self, other: &Position, later: LogId) -> Relation {
         let anchors = self.anchor_at(other.log_id.index).zip(other.lineage.map(|(_, anchor)| anchor));
         match anchors {
@@ -86,8 +89,8 @@ impl Applied {
 pub struct LogLineage {
     log: DiskLogReader,
     state: StateReader,
-    /// A cache of the running hashes (of all entries up to an index), by index. The lock is held while the log is read, which
-    /// may take seconds.
+    /// Caches, by log index, the running hash of all entries up to that index. The lock is held while a missing hash is computed
+    /// from the log, which may take seconds.
     remembered: Arc<Mutex<BTreeMap<u64, u64>>>,
 }
 
@@ -97,7 +100,8 @@ impl LogLineage {
         Self { log, state, remembered: Arc::default() }
     }
 
-    /// The last entry that this node has, and knows to be committed.
+    /// Returns the last entry that this node both has and knows to be committed. That is the later of `applied` and the log's
+    /// committed entry, which counts only if the log reaches it.
     pub fn committed(&self, applied: Option<LogId>) -> Option<LogId> {
         self.log.committed().filter(|committed| self.log_reaches(*committed)).max(applied)
     }
@@ -117,9 +121,10 @@ impl LogLineage {
         Ok(Position { log_id, lineage })
     }
 
-    /// Whether this history has the entry of another node.
+    /// Determines whether this node's history contains `other`, an entry of another node.
     ///
     /// # Errors
+    ///
     /// Those of [`Self::position`].
     pub async fn relation(&self, other: &Position) -> io::Result<Relation> {
         let truncations = self.log.truncations();
@@ -146,10 +151,11 @@ impl LogLineage {
         Ok(relation)
     }
 
-    /// Looks at the log's entries after `committed`, and returns the last one that each leader wrote. They are ordered newest
-    /// first, and limited to `TAIL_LEADERS_MAX_COUNT`.
+    /// Returns the position of each leader's last entry among the log entries after `committed`. The positions are ordered
+    /// newest first, and limited to `TAIL_LEADERS_MAX_COUNT`.
     ///
     /// # Errors
+    ///
     /// Those of [`Self::position`].
     pub async fn tail(&self, committed: LogId) -> io::Result<Vec<Position>> {
         let mut tail = Vec::new();
@@ -166,9 +172,10 @@ impl LogLineage {
         Ok(tail)
     }
 
-    /// The last entry of the log whose ID is not greater than `limit`, unless that is purged.
+    /// Finds the last log entry whose ID is at most `limit`. Returns `None` if there is no such entry, or if it was purged.
     ///
     /// # Errors
+    ///
     /// If the log cannot be read.
     pub async fn last_up_to(&self, limit: LogId) -> io::Result<Option<LogId>> {
         let (mut from, mut to) = (0, self.log.last().map_or(0, |last| last.index + 1));
@@ -199,7 +206,9 @@ impl LogLineage {
         Ok(Some((hash.await.map_err(|error| io::Error::other(error.to_string()))??, anchor)))
     }
 
-    /// Computes the running hash at an applied index, from the nearest known hash and the entries in between.
+    /// Computes and caches the running hash of all entries up to `index`, which is already applied. It starts from the nearest
+    /// known hash, and adds or subtracts the entries in between. Known hashes are the cached ones and `newest`, the last applied
+    /// index with its hash.
     async fn applied_hash(&self, index: u64, newest: (u64, u64)) -> io::Result<u64> {
         let mut remembered = self.remembered.lock().await;
         let purged = self.log.purged_index();

@@ -10,10 +10,11 @@ use crate::state::StateMachine;
 use crate::wal::DiskLog;
 
 impl DurablePosition {
-    /// Reads from a stopped node's log and state how far its durable data reaches. Both are needed, because the state is ahead
-    /// of the log if the node stopped right after installing a snapshot.
+    /// Returns how far a stopped node's durable data reaches, based on its log and its state. Both are needed, because the state
+    /// is ahead of the log if the node stopped right after installing a snapshot.
     ///
     /// # Errors
+    ///
     /// If the state cannot be read.
     pub async fn found_in(log: &DiskLog, state: &mut StateMachine) -> io::Result<Self> {
         let (applied, _) = state.applied_state().await?;

@@ -1,16 +1,17 @@
 //! The scrub, which slowly verifies everything on disk while the node runs.
 //!
 //! A pass verifies the log's records, the blocks of the state's file, the state's rows, and the chunks of the current snapshot.
-//! Both blocks and rows are needed, because redb answers from its own cache: the rows show that redb's data is intact, and the
-//! blocks that the disk holds the same bytes. The scrub evicts what it reads from the system's page cache first, so that it
-//! reads the disk.
+//! Both blocks and rows are checked, because redb serves rows from its own cache. The row check shows that redb's data is
+//! intact, and the block check shows that the disk holds the same bytes. Before reading, the scrub evicts the data from the
+//! system's page cache, so that the read goes to the disk.
 //!
-//! The scrub cannot see past the disk's own cache, and skips unused pages. Corruption of the log or the state raises the alarm,
-//! and the node stops. A corrupt snapshot does not stop the node, but is rebuilt from the state.
+//! The scrub cannot bypass the disk's own cache, and skips unused pages. Corruption of the log or the state raises the
+//! corruption alarm, which stops the node. A corrupt snapshot does not stop the node, but is rebuilt from the state.
 //!
 //! # Invariants
+//!
 //! A step reads at most `SCRUB_STEP_MAX_BYTES` plus one record. Its read transaction lasts at most `SCRUB_STEP_MAX_MS`, plus the
-//! time for one record, and for scanning the step's rows a second time, backwards, to check their count.
+//! time for one record and for a recount. The recount scans the step's rows a second time, backwards, to check their number.
 
 use std::io::BufReader;
 use std::sync::Arc;
@@ -49,11 +50,11 @@ pub struct Pass {
 /// The amounts that a pass has verified.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
-    /// Log entries, rows of the state, chunks of a snapshot.
+    /// The total number of log entries, state rows and snapshot chunks that were verified.
     pub records: u64,
     /// Blocks of the state's file that were compared with their checksums.
     pub blocks: u64,
-    /// Bytes read, or looked at in memory.
+    /// Bytes that were verified, whether they came from the disk or from memory.
     pub bytes: u64,
     /// Corrupt snapshots that were found, each of which starts a rebuild.
     pub snapshots_damaged: u64,
@@ -79,7 +80,8 @@ impl Scrubber {
         Self { log: log.scrub(), state: state.on_disk(), space: state.space() }
     }
 
-    /// Waits until a read, a write or a pass finds corruption or a disk failure.
+    /// Waits until the log or the state reports corruption or a disk failure, and returns that fault. It may be found by an
+    /// ordinary read or write, or by a scrub pass.
     pub async fn damage(&self) -> StorageFault {
         tokio::select! {
             damage = self.log.alarm().raised() => damage,
@@ -177,7 +179,7 @@ impl Pass {
         self.tally
     }
 
-    /// How long it has taken so far, pauses included.
+    /// The time since this pass began, including its pauses.
     pub fn duration(&self) -> Duration {
         self.started.elapsed()
     }

@@ -1,14 +1,16 @@
 //! A semaphore that is shared fairly among connections, weighted by the amounts that they ask for (self-clocked fair queueing).
 //!
-//! A request that must wait gets a virtual finish time. That is its amount plus the finish time of its connection's previous
-//! request, or of the request that was served last if that is later. The earliest finish time is served first, so a connection
-//! with many waiting requests delays mostly itself.
+//! Each waiting request gets a virtual finish time: a start time plus the amount that it asks for. The start time is the later
+//! of two finish times, that of the connection's previous request and that of the last request served. The earliest finish time
+//! is served first, so a connection with many waiting requests mostly delays itself.
 //!
 //! # Invariants
-//! - The sum of all permits stays within the capacity. A permit that exceeds the capacity is granted only if no other is held.
+//!
+//! - The sum of all permits stays within the capacity. As an exception, a permit larger than the capacity is granted if no other
+//!   is held.
 //! - A full queue refuses the request that it would serve last, so one connection cannot lock others out.
-//! - A wait times out only if meanwhile no permit is released and no holder reports progress. Later arrivals cannot overtake a
-//!   request for ever.
+//! - A wait times out only if no permit is released and no holder reports progress for the whole timeout. Later arrivals cannot
+//!   overtake a request forever.
 
 #[cfg(test)]
 mod tests;
@@ -30,8 +32,8 @@ tokio::task_local! {
 }
 
 impl Flow {
-    /// The flow (usually a client's connection) for which the current code runs, as set by the enclosing call of `enter`. All
-    /// work outside such a call shares one flow.
+    /// Returns the flow (usually a client's connection) that the enclosing call of `enter` has set. Outside such a call it
+    /// returns `Flow(0)`, which all other work shares.
     pub fn current() -> Self {
         CURRENT_FLOW.try_with(|flow| *flow).unwrap_or(Self(0))
     }
@@ -42,7 +44,7 @@ impl Flow {
         CURRENT_FLOW.sync_scope(self, poll)
     }
 
-    /// The flow of a connection.
+    /// Returns a flow that identifies `connection` by its address in memory.
     pub fn of<C>(connection: &Arc<C>) -> Self {
         Self(Arc::as_ptr(connection).addr() as u64)
     }
@@ -77,8 +79,8 @@ struct State {
     /// ask for, not by a clock.
     virtual_time: u64,
     arrival_count: u64,
-    /// The last time at which, while requests were waiting, a permit was released or its holder reported progress. The timeouts
-    /// of waiting requests restart from it.
+    /// When a permit was last released while requests were waiting, or `note_progress` was last called. The timeouts of waiting
+    /// requests restart from this time.
     moved_at: Option<Instant>,
 }
 
@@ -94,7 +96,7 @@ struct Waiter {
     grant: oneshot::Sender<Permit>,
 }
 
-/// The waiting requests of one connection.
+/// The number of requests that one connection has waiting, and the virtual finish time of the last of them.
 #[derive(Default)]
 struct Backlog {
     count: usize,
@@ -105,20 +107,20 @@ struct Backlog {
 struct Queued<'a>(&'a FairQueue, Position);
 
 impl FairQueue {
-    /// A queue for permits of up to `capacity` together.
+    /// Creates a queue whose permits may add up to `capacity`, and in which at most `waiting_max_count` requests may wait.
     pub fn new(capacity: usize, waiting_max_count: usize) -> Self {
         let usage = Usage { capacity, ..Usage::default() };
         Self(Arc::new(Mutex::new(State { usage, waiting_max_count, ..State::default() })))
     }
 
-    /// Takes a permit if that needs no wait.
+    /// Returns a permit for `amount` if it fits now and no other request is waiting.
     pub fn try_acquire(&self, amount: usize) -> Option<Permit> {
         let mut state = self.lock();
         (state.waiting.is_empty() && state.usage.take(amount)).then(|| Permit { queue: self.clone(), amount })
     }
 
-    /// Waits for a permit. Returns `None` if the request is refused, as by a full queue, or if `timeout` passes in which no permit is
-    /// released or reports progress.
+    /// Waits for a permit for `amount`, taking turns with other flows. Returns `None` if the queue is full and refuses this
+    /// request, or if the wait times out. The `timeout` restarts whenever any permit is released or a holder reports progress.
     pub async fn acquire(&self, flow: Flow, amount: usize, timeout: Duration) -> Option<Permit> {
         if let Some(permit) = self.try_acquire(amount) {
             return Some(permit);
@@ -212,7 +214,8 @@ impl State {
         self.remove(position)
     }
 
-    /// Removes a waiting request, and subtracts its amount from its connection's virtual finish time.
+    /// Removes a request from the queue without serving it. Its amount is subtracted from its connection's virtual finish time,
+    /// so that the connection is not charged for it.
     fn cancel(&mut self, position: Position) {
         if let Some(waiter) = self.remove(position)
             && let Some(backlog) = self.backlogs.get_mut(&waiter.flow)

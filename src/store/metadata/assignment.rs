@@ -8,10 +8,12 @@ use super::{
 };
 
 impl Metadata {
-    /// Stores the node's identity, cluster and peers in one transaction, replacing any ID from the settings. The caller must know
-    /// that the directory has no log entry. The metadata must then be opened again.
+    /// Stores the node ID, incarnation, cluster ID, peers and roster with which this node has joined a cluster, in one
+    /// transaction. The node ID replaces any that came from the settings. The caller must ensure that the directory has no log
+    /// entries, and must reopen the metadata afterwards.
     ///
     /// # Errors
+    ///
     /// The write failed.
     pub fn assign(
         self,

@@ -10,7 +10,7 @@ use crate::files::db::OpenDatabaseError;
 use crate::files::disk;
 use crate::files::format::record::DecodeRecordError;
 
-/// Why metadata was refused.
+/// Why a data directory's metadata could not be opened or changed.
 #[derive(Debug, thiserror::Error)]
 pub enum MetadataError {
     /// The database file cannot be opened, read or written.
@@ -86,13 +86,13 @@ pub enum MetadataError {
     /// More peers were given than the metadata may store.
     #[error("cannot store {count} peers: the limit is {PEERS_MAX_COUNT}")]
     TooManyPeers {
-        /// How many there were.
+        /// The number of peers that were given.
         count: usize,
     },
 }
 
 impl MetadataError {
-    /// Describes this error as a corruption of the metadata in `file`.
+    /// Converts this error into a `StorageFault` for the metadata file at `file`. The fault names the affected row if that is known.
     pub(crate) fn damage_in(self, file: &Path) -> StorageFault {
         match self {
             Self::Record { source, .. } => {

@@ -1,4 +1,5 @@
-//! Proofs that data directories were rolled back, and the reason why this node is excluded from its cluster.
+//! Records of data directories that were found to be rolled back to an older copy, and the reason why this node is excluded from
+//! its cluster, if it is.
 //!
 //! These types are stored and sent, and must stay stable. Releases before 0.1.4 ignore them.
 
@@ -9,8 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Metadata, MetadataError, PROOFS};
 
-/// A member's finding that one start of a node ran on a rolled-back data directory, such as an old copy. Among the proofs about
-/// one node, the oldest sorts first.
+/// A member's record that a node was started on a rolled-back data directory, such as an old copy. Proofs about the same node
+/// sort oldest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Proof {
     /// The node whose data directory was rolled back.
@@ -19,8 +20,8 @@ pub struct Proof {
     pub starts: u64,
     /// The random boot ID of the start on the rolled-back directory.
     pub boot: u64,
-    /// The boot ID of the node's start that `witness` remembered. The proof does not apply to a data directory on which that
-    /// start ran after the start `boot`.
+    /// The boot ID of the node's last start that `witness` knew before it detected the rollback. The proof does not apply to a
+    /// data directory whose history has this start after the start `boot`.
     pub known_boot: u64,
     /// The member that detected the rollback. This equals `node_id` if a copy of the data directory has run beside its original.
     pub witness: NodeId,
@@ -29,14 +30,15 @@ pub struct Proof {
 /// Why a node must not vote, lead or serve under its node ID with this data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Exclusion {
-    /// The directory lacks entries or a vote that it has acknowledged. This exclusion is permanent.
+    /// The directory has lost log entries or a vote that its node had acknowledged. This exclusion is permanent.
     RolledBack {
         /// The member that has proved the rollback.
         witness: NodeId,
     },
-    /// The directory holds writes that its cluster lacks. This exclusion ends if a leader has the directory's complete history.
+    /// The directory holds writes that the rest of its cluster does not have. This exclusion ends if a leader turns out to have
+    /// the directory's complete history.
     Diverged {
-        /// A member that serves the cluster's history, which lacks this directory's writes.
+        /// A member that serves the cluster's current history, from which this directory's writes are missing.
         other: NodeId,
         /// The revision of `other` when the divergence was found, if `other` has reported it.
         revision: Option<Revision>,
@@ -47,13 +49,15 @@ pub enum Exclusion {
 /// one node ID.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proofs {
-    /// The cluster and the node ID under which the other fields were stored. They are ignored under any other cluster or ID.
+    /// The cluster ID and node ID that this node had when it stored these proofs. The other fields are ignored if either ID has
+    /// changed since.
     pub owner: Option<(ClusterId, NodeId)>,
     /// The proofs that this node has made, and those that members have reported.
     pub known: BTreeSet<Proof>,
     /// Why this directory is excluded, if it is.
     pub exclusion: Option<Exclusion>,
-    /// Whether the members, at this node's last contact with them, rejected it because it had been removed from the cluster.
+    /// Whether this node has been removed from the cluster, according to its last contact with the members. It is set if they
+    /// rejected the node for that reason.
     pub is_removed: bool,
 }
 

@@ -1,4 +1,4 @@
-//! What a node records about the names in its setting `initial_cluster`.
+//! What a node records about the members that are named in its `initial_cluster` setting.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Lists of the cluster's members that other members have signed. This node shows them to a member that does not yet know that
-//! this node belongs to the cluster.
+//! Vouchers, which are lists of the cluster's members that other members have signed. This node presents them to prove its
+//! membership to a member that has not learned of it yet.
 
 use std::collections::BTreeMap;
 

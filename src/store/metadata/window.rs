@@ -1,7 +1,8 @@
-//! Stores this node's timer of the downgrade window: the time after an upgrade in which the cluster keeps its version.
+//! Stores this node's timer for the downgrade window. That is the time after an upgrade in which the cluster version is not
+//! raised yet, so that nodes can still be downgraded.
 //!
 //! At each start, this build stores the timer together with the node's count of starts. An older build increments the count, but
-//! does not store the timer. So if the count beside the timer differs from the node's count, an older build has run.
+//! does not store the timer. So if the count stored with the timer differs from the node's count, an older build has run since.
 
 use aspen_model::{ClusterVersion, WindowTimer};
 

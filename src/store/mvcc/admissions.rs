@@ -1,7 +1,9 @@
-//! The rows of [`Table::Admissions`], which decide who may join the cluster. There is a row for each ticket,
-//! admitted node, former member, departing member and machine, and one for the cluster's version.
+//! The rows of [`Table::Admissions`], which decide who may join the cluster. There is one row for each join ticket, admitted
+//! node, former member, member that is to be removed, and machine (a member's public key). One more row holds the cluster
+//! version.
 //!
 //! # Invariants
+//!
 //! These structures are stored, so they must never change. A new layout needs a new kind of row.
 
 use std::collections::BTreeMap;
@@ -47,14 +49,16 @@ pub(crate) struct FormerMember {
     pub(crate) removed_at: u64,
 }
 
-/// A member that is to be removed. The row's key has its node ID. No cluster below version 4 has such a row.
+/// The row that marks a member as due to be removed. The row's key holds the member's node ID. Such rows exist only from cluster
+/// version 4 on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Departure {
     /// The node that replaces the member.
     pub(crate) successor: Option<NodeId>,
 }
 
-/// Copies the admissions, users and roles into memory. These tables are small.
+/// Returns an in-memory copy of `Table::Admissions` and `Table::Auth`, which holds the users, roles and clients. Both tables are
+/// small.
 pub(crate) fn copy(tables: &Tables) -> Result<Tables, StateError> {
     let mut copy = TableWriter::default();
     for table in [Table::Admissions, Table::Auth] {
@@ -86,7 +90,7 @@ pub(crate) fn departure_key(node_id: NodeId) -> Vec<u8> {
     [&[DEPARTURE][..], &node_id.0.to_be_bytes()].concat()
 }
 
-/// The key of a machine's row.
+/// The row key of the `Machine` record for the current or former member with this public key.
 pub(crate) fn machine_key(public_key: &PublicKey) -> Vec<u8> {
     [&[MACHINE][..], &public_key.0].concat()
 }
@@ -99,17 +103,17 @@ pub(crate) fn machine(tables: &Tables, public_key: &PublicKey) -> Result<Option<
 /// The key of the row with the cluster's version.
 pub(crate) const VERSION_KEY: &[u8] = &[VERSION];
 
-/// The cluster's version. Its row does not exist until the version is first raised.
+/// Reads the cluster version. It is `ClusterVersion::FIRST` until the version is first raised, which creates its row.
 pub(crate) fn cluster_version(tables: &Tables) -> Result<ClusterVersion, StateError> {
     Ok(read::header(tables, Table::Admissions, VERSION_KEY)?.unwrap_or(ClusterVersion::FIRST))
 }
 
-/// A ticket, if it is known.
+/// Looks up a join ticket by the hash of its secret.
 pub(crate) fn ticket(tables: &Tables, hash: &SecretHash) -> Result<Option<IssuedTicket>, StateError> {
     read::header(tables, Table::Admissions, &ticket_key(hash))
 }
 
-/// All tickets, by the keys of their rows.
+/// Returns all join tickets, each with its row key.
 pub(crate) fn tickets(tables: &Tables) -> Result<Vec<(Vec<u8>, IssuedTicket)>, StateError> {
     let mut tickets = Vec::new();
     for row in tables.rows(Table::Admissions, (Bound::Included(&[TICKET]), Bound::Excluded(&[TICKET + 1])))? {
@@ -137,7 +141,7 @@ pub(crate) fn outstanding(tables: &Tables, now_ms: u64) -> Result<Vec<Outstandin
     Ok(outstanding)
 }
 
-/// The id of the ticket in a row.
+/// Returns the ID of the join ticket whose row has this `key`.
 pub(crate) fn ticket_id(key: &[u8]) -> Result<TicketId, StateError> {
     ticket_hash(key).map(|hash| TicketId::of(&hash))
 }

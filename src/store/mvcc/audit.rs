@@ -1,7 +1,8 @@
-//! The audit log: a row in [`Table::Meta`] for each operation, in the order of time.
+//! The audit log, which has one row in [`Table::Meta`] for each audited operation, sorted by time.
 //!
 //! # Invariants
-//! There are at most `RECORDS_MAX_COUNT` rows. An outcome that was recorded is never replaced.
+//!
+//! There are at most `RECORDS_MAX_COUNT` rows. Once a record has the outcome of its operation, it is never overwritten.
 
 use std::collections::VecDeque;
 use std::ops::{Bound, RangeInclusive};
@@ -23,7 +24,8 @@ const COUNT: &[u8] = b"audit";
 const PREFIX: &[u8] = b"audit/";
 const RECORDS: RowBounds<'static> = (Bound::Included(PREFIX), Bound::Excluded(b"audit0"));
 
-/// Adds a record, or completes an existing record that has no outcome yet.
+/// Adds `record` to the audit log, and removes the oldest record if the log is full. An existing record with the same time and
+/// ID is overwritten only if it has no outcome yet.
 pub(crate) fn add(tables: &mut TableWriter, record: &AuditRecord) -> Result<(), StateError> {
     let key = [PREFIX, &record.at_ms.to_be_bytes(), &record.id.to_be_bytes()].concat();
     match tables.get(Table::Meta, &key)? {
@@ -46,7 +48,7 @@ fn make_room(tables: &mut TableWriter) -> Result<(), StateError> {
     Ok(())
 }
 
-/// The newest records, the oldest of them first.
+/// Returns the newest `count` audit records, ordered from oldest to newest.
 pub(crate) fn newest(tables: &Tables, count: usize) -> Result<Vec<AuditRecord>, StateError> {
     let mut rows = VecDeque::new();
     for row in tables.rows(Table::Meta, RECORDS)? {
@@ -58,7 +60,7 @@ pub(crate) fn newest(tables: &Tables, count: usize) -> Result<Vec<AuditRecord>, 
     rows.iter().map(|(key, sealed)| verify_and_decode_message(Table::Meta, key, sealed)).collect()
 }
 
-/// The time of the newest record of an action, among those whose time is in `times_ms`.
+/// Returns the time of the newest audit record for `action` within `times_ms`, if there is one.
 pub(crate) fn last_time_ms(
     tables: &Tables,
     action: &str,

@@ -1,7 +1,9 @@
-//! Users, roles and clients, in `Table::Auth`: a row for each of them, and one for the key with which tokens are authenticated.
+//! The rows of `Table::Auth`: one for each user, role and client, and one for the secret that authenticates tokens.
 //!
 //! # Invariants
-//! These rows are stored. Users and roles are etcd's protobuf messages, which only ever gain fields.
+//!
+//! These rows are stored, so their encoding must stay compatible. Users and roles are etcd's protobuf messages, which only ever
+//! gain fields.
 
 use std::ops::Bound;
 
@@ -16,7 +18,7 @@ use super::error::StateError;
 use super::table::Table;
 use super::tables::Tables;
 
-// The first byte of a row's key. They must stay stable.
+// The first byte of a row's key, which says whether the row is a user, a role or a client. These bytes must stay stable.
 const USER: u8 = b'u';
 const ROLE: u8 = b'r';
 const CLIENT: u8 = b'c';
@@ -31,7 +33,7 @@ pub enum Access {
     Write,
 }
 
-/// A view of the users and roles at one point of the log. Later requests do not change it.
+/// A read-only view of the users, roles and clients as of one log index. Requests that are applied later do not change it.
 #[derive(Clone)]
 pub struct AuthView(Tables);
 
@@ -142,10 +144,11 @@ fn ranges_for(permissions: &[Permission], access: Access) -> impl Iterator<Item 
     permissions.iter().filter(is_for).map(Permission::range)
 }
 
-/// Whether the `granted` ranges together cover all keys of `range`. An empty range counts as its first key
-/// alone, because it reveals no other keys.
+/// Whether the `granted` ranges together cover all keys of `range`. If `range` is empty, only its start key must be covered,
+/// because a request for it reveals no other keys.
 pub fn covers(granted: &[KeyRange], range: &KeyRange) -> bool {
-    // A grant of all keys also covers the empty key. A request for the empty key is then refused as invalid, and not as forbidden.
+    // A grant of all keys is treated as covering the empty key too. A request for the empty key thus passes this check, and is
+    // refused as invalid instead of as forbidden.
     if granted.contains(&KeyRange::all()) {
         return true;
     }
@@ -232,7 +235,7 @@ fn decode<M: Message + Default>(key: &[u8], sealed: &[u8]) -> Result<M, StateErr
     encoding::verify_and_decode_message(Table::Auth, key, sealed)
 }
 
-/// The names of all rows of a kind.
+/// Returns the names of all users, all roles or all clients, sorted. `kind` selects which: it is the first byte of their row keys.
 pub(crate) fn names(tables: &Tables, kind: u8) -> Result<Vec<String>, StateError> {
     let mut names = Vec::new();
     for row in tables.rows(Table::Auth, (Bound::Included(&[kind]), Bound::Excluded(&[kind + 1])))? {
@@ -259,7 +262,7 @@ fn all<M: Message + Default>(tables: &Tables, kind: u8) -> Result<Vec<M>, StateE
     rows.map(|row| row.and_then(|(key, sealed)| decode(&key, &sealed))).collect()
 }
 
-/// Verifies the checksum of a row of the auth table, and that a user, role or client in it decodes.
+/// Verifies the checksum of a row in `Table::Auth`. If the row holds a user, role or client, also checks that it decodes.
 pub(crate) fn check(key: &[u8], sealed: &[u8]) -> Result<(), StateError> {
     match key.first() {
         Some(&USER) => decode::<User>(key, sealed).map(drop),

@@ -1,15 +1,15 @@
-//! Verifies the rows of the state, for the scrub and for the offline check.
+//! Verifies the rows of the state, for the background scrub and for the offline check.
 //!
-//! A row is intact if its checksum matches, its content decodes, a lookup by its key finds it, and the rows
-//! that it refers to exist. The lookup matters because a corrupt inner page can hide rows from lookups while
-//! a scan still finds them.
+//! A row is intact if its checksum matches, its content decodes, a lookup by its key finds it, and the rows that it refers to
+//! exist. The lookup matters because a corrupt inner B-tree page can hide rows from lookups while a scan still finds them.
 //!
-//! A corrupt inner page can also lead a scan to a page that belongs elsewhere. The rows there are intact, but
-//! the right rows are skipped. So keys must ascend, and the number of rows must match the table's count.
+//! A corrupt inner page can also point a scan to the wrong page. The rows there are intact, but the right rows are skipped. To
+//! detect that, keys must ascend, and the number of rows must match the table's recorded count.
 //!
 //! # Invariants
-//! The last change of each live key and of each uncompacted tombstone has a row. So do their predecessors,
-//! back to the compacted revision. A lease and its keys refer to each other.
+//!
+//! Each live key and each uncompacted tombstone has a row in `Table::Changes` for its last change. The key's earlier changes
+//! have rows too, back to the compacted revision. A lease and its keys refer to each other.
 
 use aspen_model::Revision;
 
@@ -32,7 +32,7 @@ pub(crate) struct RowOrder {
 }
 
 impl RowOrder {
-    /// A scan that begins at the first row.
+    /// Starts checking a scan of `table` that begins at its first row.
     pub(crate) const fn begin(table: Table) -> Self {
         Self { table, last: None, rows: 0 }
     }
@@ -47,7 +47,7 @@ impl RowOrder {
         self.last.as_deref()
     }
 
-    /// Takes the next row, whose key must be above the last one.
+    /// Counts the scan's next row. Returns an error unless `key` is greater than the previous row's key.
     pub(crate) fn next(&mut self, key: &[u8]) -> Result<(), StateError> {
         if self.last().is_some_and(|last| last >= key) {
             let last = self.last().unwrap_or_default().escape_ascii();
@@ -59,8 +59,8 @@ impl RowOrder {
         Ok(())
     }
 
-    /// Checks that the scan has seen as many rows as the table's recorded count. The whole scan must have read the same view,
-    /// `tables`.
+    /// Checks that the scan has seen as many rows as the table's recorded count. `tables` must be the read view that the whole
+    /// scan has used.
     pub(crate) fn ensure_all(&self, tables: &Tables) -> Result<(), StateError> {
         let (table, found) = (self.table, self.rows);
         match tables.count_on_disk(table)? {
@@ -161,7 +161,8 @@ fn check_versions(table: Table, row: &[u8], live: KeyMeta) -> Result<(), StateEr
     Err(StateError::malformed(table, row, reason))
 }
 
-/// Checks that the change `at` of `key` has a row, and that it is a put if `is_put` is true and a deletion otherwise.
+/// Checks that `Table::Changes` has a row for the change of `key` that `at` identifies. The change must be a put if `is_put` is
+/// true, and a deletion otherwise.
 fn ensure_change(tables: &Tables, key: &[u8], at: ChangeId, is_put: bool) -> Result<(), StateError> {
     match read::change(tables, key, at)? {
         (live, _) if live.is_some() == is_put => Ok(()),

@@ -48,11 +48,12 @@ pub fn encode_with(request: &Request, trailer: Trailer) -> Result<Proposal, KvEr
     Ok(Proposal(encoded.into()))
 }
 
-/// Decodes a request from the log, or one that is to go there.
+/// Decodes a request that is in the Raft log or is being proposed for it.
 ///
 /// # Errors
-/// If the request is malformed, or has fields or values that this build does not know. Newer members would
-/// apply a field that this build ignored, and the replicas would differ.
+///
+/// If the request is malformed, or has fields or values that this build does not know. Unknown fields cannot be ignored, because
+/// newer members would apply them, and the replicas would diverge.
 pub fn decode_request(proposal: &Proposal) -> Result<LoggedRequest, DecodeRequestError> {
     let bytes = proposal.0.len();
     let malformed = |error: prost::DecodeError| DecodeRequestError { bytes, reason: error.to_string() };
@@ -87,12 +88,12 @@ impl ChangeId {
     /// The length of a `ChangeId` that is encoded as a row key.
     pub(crate) const KEY_BYTES: usize = 12;
 
-    /// The first change after a revision.
+    /// Returns the ID of the first change in the revision that follows `revision`.
     pub(crate) fn after(revision: Revision) -> Self {
         Self { revision: revision.next(), sub: 0 }
     }
 
-    /// The change's key in [`Table::Changes`], ordered as changes are.
+    /// Encodes this ID as a row key of [`Table::Changes`]. The keys sort in the order in which the changes were made.
     pub(crate) fn to_key(self) -> [u8; Self::KEY_BYTES] {
         let mut key = [0; Self::KEY_BYTES];
         key[..8].copy_from_slice(&self.revision.0.to_be_bytes());
@@ -112,10 +113,10 @@ impl ChangeId {
 /// learn the length without reading the page that holds the value.
 pub(crate) const LARGE_VALUE_MIN_BYTES: usize = if cfg!(test) { 16 } else { 2_048 };
 
-/// The row of a live key. The value is stored in the row of the key's last change.
+/// The metadata in a live key's row. The key's value is not here, but in the `Table::Changes` row that `changed` identifies.
 ///
-/// From cluster version 2 on, a put of a large value adds the value's length after this header, as a postcard
-/// `u64`. It lets a reply be measured without reading its values. Any row may lack it.
+/// From cluster version 2 on, a put of a large value also stores the value's length after this metadata, as a postcard `u64`.
+/// That lets a reader compute a reply's size without reading the values. The length is optional, so any row may lack it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct KeyMeta {
     pub(crate) create_revision: Revision,
@@ -124,7 +125,8 @@ pub(crate) struct KeyMeta {
     pub(crate) lease: u64,
 }
 
-/// Header of a change's row. The value that the key got follows it, and is read through [`super::value`].
+/// The header of a row in `Table::Changes`, which describes one put or deletion of a key. The key's new value follows the
+/// header, and is read through [`super::value`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "StoredChangeHeader<'k>", into = "StoredChangeHeader<'k>")]
 pub(crate) struct ChangeHeader<'k> {
@@ -143,8 +145,9 @@ struct StoredChangeHeader<'k> {
     previous: Previous,
 }
 
-/// What a change did to its key. The order of the variants must stay stable. Older builds, which lack compression, decode this
-/// enum as an `Option`. They thus fail on the variant for a compressed value, instead of serving compressed bytes.
+/// Whether a change deleted its key, or stored a plain or a compressed value. The order of the variants must stay stable. Older
+/// builds without compression decode this enum as an `Option`, which matches the first two variants. So they fail on
+/// `PutCompressed` instead of serving compressed bytes.
 #[derive(Serialize, Deserialize)]
 enum Effect {
     Deleted,
@@ -241,7 +244,8 @@ pub(crate) fn check_row(table: Table, key: &[u8], value: &[u8]) -> Result<(), St
     }
 }
 
-/// Splits the content of a value into header and raw bytes.
+/// Splits `content`, a stored value without its checksum, into its decoded header and the raw bytes after it. The caller must
+/// have verified the checksum.
 pub(crate) fn open<'a, H: Deserialize<'a>>(
     table: Table,
     key: &[u8],

@@ -10,7 +10,7 @@ use crate::files::corruption::{FaultLocation, Kind, StorageFault, is_io_failure}
 use crate::files::db::checksummed_file::ChecksummedFile;
 use crate::files::format::packed::ExpandError;
 
-/// The state cannot be read or written any more: the node must stop.
+/// Why the state could not be read or written. Except for `NotInMemory` and `NotSpilled`, the node must then stop.
 #[derive(Debug, thiserror::Error)]
 pub enum StateError {
     /// The storage engine failed.
@@ -21,7 +21,7 @@ pub enum StateError {
     Checksum {
         /// The value's table.
         table: Table,
-        /// Its key.
+        /// The key of the corrupt row.
         key: Bytes,
     },
     /// A stored value is undecodable, or inconsistent with other rows.
@@ -29,7 +29,7 @@ pub enum StateError {
     Malformed {
         /// The value's table.
         table: Table,
-        /// Its key.
+        /// The key of the malformed row.
         key: Bytes,
         /// What is wrong with the value.
         reason: String,
@@ -69,14 +69,13 @@ pub enum StateError {
         /// The newest format that this build reads.
         known: u32,
     },
-    /// The read may need the disk, but the caller must not block.
+    /// A read would have to go to the disk, but its caller allowed only reads that do not block.
     #[error("the rows are not in memory")]
     NotInMemory,
-    /// A write is too large to keep its changes in memory as usual, and moving them to a temporary file has failed. The write
-    /// must be applied again, entirely in memory.
+    /// A large write failed to move its changes from memory to a temporary file. The write must be applied again, entirely in memory.
     #[error("a large write cannot use a temporary file: {0}")]
     NotSpilled(std::io::Error),
-    /// The cluster logs requests that this build does not know.
+    /// The cluster version is newer than this build supports, so the log may hold requests that this build cannot apply.
     #[error(
         "the cluster is at version {version}, but this build supports only versions up to {supports}. No data was lost: install the version that the other members run, and the node continues where it stopped"
     )]
@@ -111,8 +110,8 @@ impl StateError {
         }
     }
 
-    /// Describes this error as a problem of the state in `file`. Returns `None` if neither the file nor its
-    /// disk is at fault.
+    /// Converts this error into a `StorageFault` for the state's database at `file`. Returns `None` if the error is not caused
+    /// by that file or its disk.
     pub(crate) fn damage_in(&self, file: &Path) -> Option<StorageFault> {
         let (place, problem) = match self {
             Self::Request(_) | Self::ClusterVersion { .. } | Self::NotInMemory | Self::NotSpilled(_) => {
@@ -143,12 +142,13 @@ impl StateError {
 pub struct DecodeRequestError {
     /// The request's length.
     pub bytes: usize,
-    /// What the decoder said.
+    /// Why decoding failed.
     pub reason: String,
 }
 
 impl DecodeRequestError {
-    /// The error for a value that cannot be decompressed, in a request of `original_bytes` before compression.
+    /// Creates the error for a request with a value that cannot be decompressed. `original_bytes` is the request's length before
+    /// compression.
     pub(crate) fn of_value(original_bytes: u64, error: &ExpandError) -> Self {
         Self { bytes: usize::try_from(original_bytes).unwrap_or(usize::MAX), reason: error.to_string() }
     }

@@ -1,7 +1,7 @@
-//! The rows of [`Table::Meta`] that exist only once: revisions, session counters, the log position and restores.
+//! The singleton rows of [`Table::Meta`]: revisions, session counters, the applied log position and the progress of restores.
 //!
-//! The revisions and counters share one row, the head. It is read once before a batch of requests is applied, and written once
-//! afterwards. The tables' content does not depend on how entries are divided into batches.
+//! The revisions and counters share one row, called the head. It is read once before a batch of requests is applied, and written
+//! once afterwards. The tables' content does not depend on how entries are divided into batches.
 
 use aspen_model::{BackupTotals, KvError, NodeId, RestoreId, RestoreReport, Revision};
 use bytes::Bytes;
@@ -60,17 +60,18 @@ pub(crate) struct SessionTotals {
     pub(crate) count: u64,
     /// The total length of the sessions' encoded replies.
     pub(crate) reply_bytes: u64,
-    /// Sessions that began before this revision may have been evicted. A write of an unknown session is therefore refused if its
-    /// `since`, a revision that the client saw before it first sent the write, is below this revision.
+    /// Sessions that began before this revision may have been evicted from the session table. Each write carries `since`, a
+    /// revision that its client saw before first sending it. If a write's session is unknown and its `since` is below this
+    /// revision, the write is refused, because it may already have been applied.
     pub(crate) forgotten: Revision,
     /// The next value of the counter that orders sessions by their last use.
     pub(crate) next_stamp: u64,
-    /// A lower bound of all sessions' stamps, the numbers that order them by last use. The search for the least recently used
-    /// session begins here, and so skips removed rows.
+    /// No session has a stamp below this one. A stamp is the counter value that a session got at its last use. The search for
+    /// the least recently used session begins here, and so skips removed rows.
     pub(crate) first_stamp: u64,
 }
 
-/// The revisions and counters that requests change.
+/// The store-wide revisions and counters, which are stored together in one row and are updated as requests are applied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Head {
     pub(crate) revisions: Revisions,
@@ -85,7 +86,7 @@ pub(crate) struct Head {
 /// Whether authentication is on, and how often users and roles were changed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuthMark {
-    /// The number of changes to users, roles, clients and the state of authentication.
+    /// A counter that rises with each change to a user, role or client, and each time authentication is turned on or off.
     pub revision: u64,
     /// Whether authentication is on.
     pub is_enabled: bool,
@@ -109,7 +110,7 @@ pub(crate) struct Restoring {
     pub(crate) backup_revision: Revision,
     /// The revision at which the restored keys will appear.
     pub(crate) revision: Revision,
-    /// Whether existing keys may be replaced.
+    /// Whether the restore may replace keys that the store already has.
     pub(crate) replace: bool,
     /// The counts and the checksum of the backup's chunks that were received so far.
     pub(crate) staged: BackupTotals,
@@ -127,16 +128,17 @@ pub(crate) struct Restored {
     pub(crate) revision: Revision,
 }
 
-/// The options and progress of the current restore that concern revisions and authentication. The restored leases, users, roles
-/// and clients wait in other rows until the restore commits.
+/// The part of a running restore's state that concerns revision numbers and authentication. The leases, users, roles and clients
+/// that it has received are staged in other rows until it commits.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StagedCatalog {
-    /// Set if the restored keys are to keep the revisions that they have in the backup. It holds this store's revision at the
-    /// time of that decision. If the store's revision has changed since then, the restore's commit is refused.
+    /// Set if the restored keys will keep the revisions that they have in the backup. The value is this store's revision when
+    /// that was decided. The restore's commit is refused if the store's revision has changed since.
     pub(crate) keeps_after: Option<Revision>,
     /// Whether any restored key could not keep the `mod_revision` that it has in the backup.
     pub(crate) has_renumbered: bool,
-    /// The secret that authenticates tokens. It is empty unless the restore is to enable authentication.
+    /// The secret for authenticating tokens that takes effect when the restore commits. It is empty unless the restore turns
+    /// authentication on.
     pub(crate) token_key: Bytes,
 }
 
@@ -144,18 +146,20 @@ pub(crate) struct StagedCatalog {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RestoredCatalog {
     pub(crate) id: RestoreId,
-    /// The reply to its commit.
+    /// The report that was returned when the restore committed.
     pub(crate) report: RestoreReport,
-    /// The progress of the import. It is set only if the restore was to keep the revisions of the store that the keys came from.
+    /// The progress of the import from another store that this restore belongs to. It is set only if the restore was asked to
+    /// keep the source store's revision numbers.
     pub(crate) import: Option<Import>,
 }
 
 /// The progress of an import, which restores another store's keys and then copies its later changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Import {
-    /// The revision of the restore's commit. The history lacks any deletions that the source store made in that revision.
+    /// The revision at which the import's initial restore committed. This store's history lacks any deletions that the source
+    /// store made in that revision.
     pub(crate) committed_at: Revision,
-    /// How many requests have been applied that copy the source store's later changes.
+    /// The number of import requests applied since the initial restore. Each one copies later changes of the source store.
     pub(crate) steps: u64,
     /// The last imported revision of the source store, or `None` once this store's revision numbers have diverged from the source's.
     pub(crate) kept_up_to: Option<Revision>,
@@ -219,33 +223,34 @@ pub(crate) fn store_applied(tables: &mut TableWriter, applied: LogId) {
     store(tables, APPLIED, &Some(applied));
 }
 
-/// The change up to which compacted history is deleted. Every old version that this change or an earlier one has overwritten is
-/// gone from the tables.
+/// Returns how far the deletion of compacted history has progressed. Every old version of a key that was overwritten by the
+/// returned change, or by an earlier one, is gone from the tables.
 pub(crate) fn load_purged(tables: &Tables) -> Result<Option<ChangeId>, StateError> {
     load(tables, PURGED)
 }
 
-/// Records how far compacted history is deleted: every old version that the change `purged` or an earlier one has overwritten is gone.
+/// Records how far the deletion of compacted history has progressed. Every old version of a key that was overwritten by the
+/// change `purged`, or by an earlier one, is gone from the tables.
 pub(crate) fn store_purged(tables: &mut TableWriter, purged: ChangeId) {
     store(tables, PURGED, &Some(purged));
 }
 
-/// The last membership in the state.
+/// Reads the last Raft membership that was applied to the state.
 pub(crate) fn load_membership(tables: &Tables) -> Result<StoredMembership, StateError> {
     load(tables, MEMBERSHIP)
 }
 
-/// Sets the last membership in the state.
+/// Records the last Raft membership that was applied to the state.
 pub(crate) fn store_membership(tables: &mut TableWriter, membership: &StoredMembership) {
     store(tables, MEMBERSHIP, membership);
 }
 
-/// The highest node id that was allotted, or that a member has had.
+/// Reads the highest node ID that the cluster has ever assigned, or that any member has had.
 pub(crate) fn load_highest_id(tables: &Tables) -> Result<NodeId, StateError> {
     load(tables, HIGHEST_ID)
 }
 
-/// Sets the highest node id.
+/// Records the highest node ID that the cluster has ever assigned, or that any member has had.
 pub(crate) fn store_highest_id(tables: &mut TableWriter, node_id: NodeId) {
     store(tables, HIGHEST_ID, &node_id);
 }

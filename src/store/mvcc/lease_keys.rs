@@ -1,4 +1,5 @@
-//! Lists the keys of a lease in the encoding of etcd's `LeaseTimeToLiveResponse`, so that a long list is in memory only once.
+//! Lists the keys of a lease, already encoded as the `keys` field of etcd's `LeaseTimeToLiveResponse`. A long list is thus in
+//! memory only once, not as both keys and encoded bytes.
 
 use prost::encoding::{
     DecodeContext, WireType, decode_key, decode_varint, encode_key, encode_varint, encoded_len_varint,
@@ -9,13 +10,15 @@ use super::error::StateError;
 use super::leases::visit_keys_of_lease;
 use super::tables::Tables;
 
-/// The number of the response's field `keys`.
+/// The protobuf field number of `keys` in `LeaseTimeToLiveResponse`.
 const KEYS_FIELD: u32 = 5;
 
-/// Room for the response's other fields and for gRPC's prefix, which are inserted before the keys.
+/// Spare capacity in the buffer of encoded keys. The response's other fields and gRPC's message prefix are later inserted before
+/// the keys, and need this space.
 const HEAD_MAX_BYTES: usize = 128;
 
-/// Encodes a lease's keys in key order. Returns `None` if that would take more than `max_bytes`.
+/// Encodes a lease's keys, in key order, as the protobuf field `keys` of `LeaseTimeToLiveResponse`. Returns `None` if the
+/// encoding would exceed `max_bytes`.
 pub(crate) fn encode(tables: &Tables, id: u64, max_bytes: usize) -> Result<Option<Vec<u8>>, StateError> {
     // The keys are measured first, because a vector that grows would briefly hold them twice.
     let mut bytes = 0;
@@ -36,9 +39,10 @@ pub(crate) fn encode(tables: &Tables, id: u64, max_bytes: usize) -> Result<Optio
     Ok(Some(encoded))
 }
 
-/// The keys in an encoded list, or in a whole response.
+/// Iterates over a lease's keys in `encoded`, which is either a complete protobuf `LeaseTimeToLiveResponse` or only its `keys` field.
 ///
 /// # Panics
+///
 /// If `encoded` is malformed. It must have been encoded by this node.
 pub fn keys_in(mut encoded: &[u8]) -> impl Iterator<Item = &[u8]> {
     const VALID: &str = "this node has encoded the keys";

@@ -1,7 +1,7 @@
-//! Reads the keys of a range in steps, each of bounded work and bounded memory.
+//! Reads the keys of a range in steps. Each step does a limited amount of work and uses limited memory.
 //!
-//! All steps see the same point of the history, so a reply of any size is consistent. Between steps a listing holds no
-//! lock and no view of the tables.
+//! All steps read the keys as of the same point in the history of changes, so a reply of any size is consistent. Between steps,
+//! the read (a `Listing`) holds no lock and no view of the tables.
 
 mod count;
 mod encoded;
@@ -45,8 +45,8 @@ impl<'t> Source<'t> {
         Self { tables, next: ChangeId::after(revisions.current), compacted: revisions.compacted, censuses }
     }
 
-    /// The position in the history at which a request reads: just after the revision that it names, or after the newest change
-    /// if it names none.
+    /// Returns the position in the history of changes at which `request` reads. That is just after the requested revision, or
+    /// after the newest change if no revision is requested. Fails if the revision is compacted or in the future.
     pub(crate) fn point_of(&self, request: &RangeRequest) -> Result<ChangeId, KvError> {
         let (current, compacted) = (Revision(self.next.revision.0 - 1), self.compacted);
         let Some(requested) = request.at_revision() else { return Ok(self.next) };
@@ -71,17 +71,18 @@ pub struct Listing {
     phase: Phase,
     /// How many more keys the request's limit allows.
     keys_left: usize,
-    /// Whether the keys beyond the limit are counted.
+    /// Whether keys beyond the request's limit are included in `count`.
     counts_all: bool,
     count: u64,
     more: bool,
     needs_bytes: Option<usize>,
-    /// The encoded length of the keys and values so far, if they are only measured and not returned.
+    /// The encoded length of the keys and values read so far. It is `Some` only in measuring mode, in which steps add up sizes
+    /// instead of returning keys.
     measured_bytes: Option<usize>,
     measured_memory_bytes: usize,
 }
 
-/// Where a step puts its keys.
+/// The buffer to which a step of a range read adds its keys, either as `KeyValue`s or encoded as protobuf.
 enum Output<'o> {
     Keys(&'o mut Vec<KeyValue>),
     Encoded(&'o mut EncodedKeys),
@@ -97,7 +98,7 @@ enum Phase {
     Done,
 }
 
-/// The progress of a range read that one node runs on behalf of another. It is sent to that other node, so it must stay stable.
+/// The progress of a range read that one node runs on behalf of another. It is sent between nodes, so its encoding must stay stable.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct ListingProgress {
     is_done: bool,
@@ -108,7 +109,8 @@ pub struct ListingProgress {
 }
 
 impl Listing {
-    /// Prepares to list a range as it was just before the change `before`. Keys beyond the request's limit are counted too.
+    /// Creates a listing of the requested range as it was just before the change `before`. The listing's count also includes the
+    /// keys beyond the request's limit.
     pub(crate) fn new(request: RangeRequest, before: ChangeId) -> Self {
         let scan = Scan::new(request.range(), before);
         let phase = match Order::of(&request) {
@@ -131,7 +133,7 @@ impl Listing {
         }
     }
 
-    /// Prepares to list one page of keys for Aspen's own API, as opposed to etcd's. Keys beyond the page are not counted, so
+    /// Creates a listing of one page of keys, for Aspen's own API rather than etcd's. Keys beyond the page are not counted, so
     /// only the last page has a count.
     pub(crate) fn page(request: RangeRequest, before: ChangeId) -> Self {
         let listing = Self::new(request, before);
@@ -172,7 +174,8 @@ impl Listing {
         }
     }
 
-    /// The revision that must stay readable while the listing continues. A compaction may reach it, but not pass it.
+    /// The oldest revision that this listing needs. Until the listing ends, the store may be compacted up to this revision, but
+    /// not beyond it.
     pub(crate) fn oldest_revision(&self) -> Revision {
         Revision(self.before.revision.0 - 1)
     }
@@ -181,17 +184,17 @@ impl Listing {
         matches!(self.phase, Phase::Done)
     }
 
-    /// Whether the range has more keys than the limit allows. It is known once the listing is done.
+    /// Whether the range has more keys than the request's limit allows. Valid only once the listing is done.
     pub fn more(&self) -> bool {
         self.more
     }
 
-    /// The number of keys in the range, whatever the limit and the filters. It is known once the listing is done.
+    /// The number of keys in the range, ignoring the request's limit and revision filters. Valid only once the listing is done.
     pub fn count(&self) -> i64 {
         self.count.cast_signed()
     }
 
-    /// The bytes that the next key and its value need, if the last step ended because they exceeded its allowance.
+    /// If the last step stopped because the next key and value did not fit into its byte budget, returns how many bytes they need.
     pub fn needs_bytes(&self) -> Option<usize> {
         self.needs_bytes
     }
@@ -225,12 +228,12 @@ impl Listing {
         self.measured_memory_bytes
     }
 
-    /// Ends a page before its limit of keys, and reports that more keys follow.
+    /// Ends the listing early, before it reaches its key limit. Afterwards `more` is true and `count` is 0.
     pub fn end_page(&mut self) {
         (self.phase, self.more, self.count) = (Phase::Done, true, 0);
     }
 
-    /// Adds the next keys to `kvs`, until the listing is done or the allowance is used up.
+    /// Adds the next keys to `kvs`, until the listing is done or `allowance`, the step's budget of bytes and rows, is used up.
     pub(crate) fn step(
         &mut self,
         source: &Source<'_>,
@@ -279,7 +282,8 @@ impl Listing {
         }
     }
 
-    /// Lists keys in the table's order. Returns the next phase, and whether this step can continue with it.
+    /// Adds keys to `output` in ascending key order, until the range ends, the request's limit is reached, or the step's budget
+    /// runs out. Returns the listing's next phase, and whether that phase may start within the same step.
     fn list(
         &mut self,
         mut scan: Scan,
@@ -342,8 +346,8 @@ impl Listing {
         Ok((Phase::Done, false))
     }
 
-    /// Adds a key to `output` if it fits into `bytes_left`. A compressed value counts with its original length, and is
-    /// expanded only if it fits.
+    /// Adds a key and its value to `output` if they fit into `bytes_left`, and returns whether they did. A compressed value
+    /// counts with its uncompressed length, and is decompressed only if it fits.
     fn take(
         &mut self,
         tables: &Tables,
@@ -376,7 +380,8 @@ impl Listing {
         Ok(true)
     }
 
-    /// Adds the length of a key and its value to the totals, without decompressing. Returns false if `bytes_left` was used up.
+    /// Adds the size of a key and its value to the measured totals, without decompressing the value. If `bytes_left` is already
+    /// 0, adds nothing and returns false.
     fn measure(
         &mut self,
         tables: &Tables,
@@ -415,8 +420,9 @@ pub(crate) fn is_within(request: &RangeRequest, live: &KeyMeta) -> bool {
         && is_within(live.create_revision, request.min_create_revision, request.max_create_revision)
 }
 
-/// Reads one page of a range in one go, and returns it with the state's newest revision. It ends at
-/// [`limits::RANGE_MAX_KEYS`] keys or [`limits::RANGE_MAX_BYTES`], but has at least one key.
+/// Reads one page of a range in a single call, and returns it with the store's current revision. The page ends at
+/// [`limits::RANGE_MAX_KEYS`] keys or [`limits::RANGE_MAX_BYTES`]. Its first key is included even if that key alone exceeds the
+/// byte limit.
 pub(crate) fn read(
     tables: &Tables,
     request: &RangeRequest,

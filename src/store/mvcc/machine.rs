@@ -10,19 +10,19 @@ use serde::{Deserialize, Serialize};
 pub struct Machine {
     /// The machine's node ID when this row was recorded.
     pub node_id: NodeId,
-    /// Its name; empty if that is unknown.
+    /// The machine's name, or empty if it is unknown.
     pub name: String,
-    /// The host or key under which a configured list of members names the machine. If it is `None`, the machine is never removed for being
-    /// absent from such a list.
+    /// The host or key that identifies this machine in a configured member list. If this is `None`, the machine is never removed
+    /// for being absent from such a list.
     pub entry: Option<String>,
-    /// Whether the leader has removed `node_id` automatically, or has begun to. The machine may then rejoin with its public key, which is
-    /// refused after any other removal.
+    /// Whether the leader has removed `node_id` automatically, or has begun to. If so, the machine may rejoin with the same
+    /// public key. After any other kind of removal, that key is refused.
     pub is_released: bool,
     /// Set if the machine has asked to be removed, so that it can rejoin under a new node ID. It is `Some(true)` if the machine
     /// is to rejoin as a voter.
     pub returns_to_vote: Option<bool>,
-    /// The times of the machine's recent healings (removals to return under a new ID), the oldest first, in milliseconds since 1970 by the
-    /// leader's clock.
+    /// When the machine was recently healed, that is, removed so that it could rejoin under a new node ID. The times are in
+    /// milliseconds since 1970 by the leader's clock, the oldest first.
     pub healed_at_ms: Vec<u64>,
 }
 

@@ -15,8 +15,9 @@ use super::table::Table;
 use super::tables::{Slice, Tables};
 use super::value::{StoredValue, open_change, original_row_bytes};
 
-/// The most bytes by which a compressed value may grow if it is decompressed in an async task. A value that grows more is
-/// decompressed on a blocking thread, because even a short transaction can compare it thousands of times.
+/// The most bytes by which decompression may grow a value inside an async task. A value that grows more is decompressed on a
+/// blocking thread. The limit is low because even a short transaction can compare, and so decompress, one value thousands of
+/// times.
 const GROWTH_IN_TASK_MAX_BYTES: usize = 16 * 1024;
 
 /// Verifies a row and decodes its header. Returns `None` if the row does not exist.
@@ -29,17 +30,18 @@ pub(super) fn header<H: DeserializeOwned>(
     Ok(Some(encoding::verify_and_decode(table, key, &sealed)?.0))
 }
 
-/// The row of a key; none if it does not exist.
+/// Reads a key's current metadata. Returns `None` if the key does not exist.
 pub(crate) fn live(tables: &Tables, key: &[u8]) -> Result<Option<KeyMeta>, StateError> {
     header(tables, Table::Keys, key)
 }
 
-/// The value of a key that is or was live.
+/// Reads the value of the version of `key` that `live` describes, which may be the current version or an older one.
 pub(crate) fn value(tables: &Tables, key: &[u8], live: &KeyMeta) -> Result<Bytes, StateError> {
     ValueRow::find(tables, key, live)?.open(key, live)
 }
 
-/// The value's length as recorded in the key's row. It is `None` if the row has no length, or the key has changed since `live`.
+/// Returns the length of a key's value, as recorded in the key's row. Returns `None` if the row records no length, or if `live`
+/// no longer describes the key's current version.
 pub(crate) fn stored_value_length(
     tables: &Tables,
     key: &[u8],
@@ -56,7 +58,8 @@ pub(crate) fn open_key_row(key: &[u8], sealed: &[u8]) -> Result<(KeyMeta, Option
     Ok((live, if length.is_empty() { None } else { Some(encoding::open(Table::Keys, key, length)?.0) }))
 }
 
-/// The row that holds a value. Its length is known before it is verified and copied.
+/// The stored row of a change, which holds a key's value. `bytes` gives the row's size before its checksum is verified or its
+/// value is copied.
 pub(crate) struct ValueRow {
     sealed: Slice,
     /// Caches the result of [`Self::bytes`], because computing it decodes the row's header.
@@ -109,7 +112,8 @@ impl ValueRow {
     }
 }
 
-/// Reads a change of a key. Returns the key's metadata after the change, and the previous change.
+/// Reads the change `at` of a key. Returns the key's metadata after that change (`None` for a deletion), and a reference to the
+/// key's previous change.
 pub(crate) fn change(
     tables: &Tables,
     key: &[u8],
@@ -148,7 +152,7 @@ pub(crate) fn visit_live<E: From<StateError>>(
     Ok(())
 }
 
-/// The bytes that a key and its value count against the limits of a reply.
+/// The bytes that a key and its value count towards a reply's size limits: their lengths plus a fixed overhead.
 pub(crate) fn cost(kv: &KeyValue) -> usize {
     kv.key.len() + kv.value.len() + limits::KV_OVERHEAD_BYTES
 }

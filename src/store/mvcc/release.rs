@@ -26,13 +26,13 @@ use super::tables::Tables;
 
 const TAG: &[u8; 7] = b"release";
 
-/// How long the cluster remembers an automatic removal, during which the machine may rejoin with its old key. It is long enough
-/// for a disk to be repaired, and for several downgrade windows (the time after an upgrade in which the cluster keeps its
-/// version).
+/// How long the cluster remembers that it removed a machine automatically. During this time the machine may rejoin with its old
+/// public key. The time is long enough to repair a disk, and spans several downgrade windows. (A downgrade window is the time
+/// after an upgrade in which the cluster keeps its old version.)
 const RELEASE_KEPT_MS: u64 = 30 * 24 * 60 * 60 * 1_000;
 
-/// The most records of automatic removals that are kept. Each is stored as a join ticket. Without this limit, a machine that
-/// loses its key at each boot would use up the tickets that the cluster can hold.
+/// The most records of automatic removals that are kept. Each record is stored as a join ticket, and the cluster holds only a
+/// limited number of tickets. Without this limit, a machine that loses its key at each boot would use them all up.
 pub const RELEASES_MAX_COUNT: usize = 256;
 
 /// The record that the leader has removed a node ID automatically. The machine may rejoin with the same public key.
@@ -42,19 +42,19 @@ pub struct AutomaticRemoval {
     pub node_id: NodeId,
     /// See [`Machine::returns_to_vote`].
     pub returns_to_vote: Option<bool>,
-    /// When it was recorded, in milliseconds since 1970 by the leader's clock.
+    /// When the removal was recorded, in milliseconds since 1970 by the leader's clock.
     pub at_ms: u64,
     key_prefix: [u8; 8],
 }
 
 impl AutomaticRemoval {
-    /// The automatic removal of a machine's present node ID.
+    /// Creates the record that `machine`'s current node ID was removed automatically at `at_ms`.
     pub fn new(key: &PublicKey, machine: &Machine, at_ms: u64) -> Self {
         let key_prefix = *key.0.first_chunk().expect("a key has 32 bytes");
         Self { node_id: machine.node_id, returns_to_vote: machine.returns_to_vote, at_ms, key_prefix }
     }
 
-    /// Whether this removal is that of the machine with this public key.
+    /// Whether the removed machine has the public key `key`. Only the first 8 bytes are stored and compared.
     pub fn is_of(&self, key: &PublicKey) -> bool {
         key.0.starts_with(&self.key_prefix)
     }
@@ -116,7 +116,8 @@ pub(crate) fn all(tables: &Tables, now_ms: u64) -> Result<Vec<AutomaticRemoval>,
     Ok(releases)
 }
 
-/// The machine with this public key: from its own row, or else from the record of its last automatic removal.
+/// Looks up the machine with the public key `key`. If the machine has no row of its own, the result is built from its last
+/// automatic removal in `releases`.
 pub(crate) fn machine(
     tables: &Tables,
     releases: &[AutomaticRemoval],
@@ -126,7 +127,8 @@ pub(crate) fn machine(
     Ok(admissions::machine(tables, key)?.or_else(|| last().map(AutomaticRemoval::machine)))
 }
 
-/// The machines of current and former members whose last node ID the leader has removed automatically, or has begun to remove.
+/// Returns the machines whose last node ID the leader has removed automatically, or has begun to remove. Both current and former
+/// members are considered.
 pub(crate) fn released_machines(tables: &Tables, now_ms: u64) -> Result<Vec<Machine>, StateError> {
     let releases = all(tables, now_ms)?;
     let former = admissions::former_members(tables)?.into_iter().map(|(key, former)| (former.node_id, key));

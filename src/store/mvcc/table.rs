@@ -9,13 +9,13 @@ pub enum Table {
     Keys = 0,
     /// Deleted keys: key -> the change that deleted it. Rows live until that change is compacted.
     Tombstones = 1,
-    /// Changes of keys: revision and number -> the key, its new metadata and value, and its previous change.
-    /// A row lives until a later change of the key is compacted. A deletion's row lives until the deletion
+    /// Changes of keys: revision and position within that revision -> the key, its new metadata and value, and its previous
+    /// change. A row is kept until a later change of the same key is compacted. A deletion's row is kept until the deletion
     /// itself is compacted.
     Changes = 2,
-    /// Sessions: id -> last sequence and its reply. Rows live until they are evicted.
+    /// Client sessions: session ID -> the sequence number and the reply of its last write. A row is kept until its session is evicted.
     Sessions = 3,
-    /// Sessions by last use: stamp -> id. One row for each session.
+    /// Sessions in the order of their last use: a counter value assigned at that use -> session ID. One row for each session.
     SessionOrder = 4,
     /// Leases: id -> time to live. Rows live until the lease has ended and all of its keys are deleted.
     Leases = 5,
@@ -26,16 +26,17 @@ pub enum Table {
     StagedKeys = 7,
     /// The rows of a restore in progress that will replace [`Self::Changes`].
     StagedChanges = 8,
-    /// Who may join the cluster. A join ticket has a row until it is forgotten, and an admitted node until it is removed. A
-    /// removed node's public key then has a row until it is a member again.
+    /// Who may join the cluster: join tickets, admitted nodes, and the public keys of removed nodes. A ticket's row is kept
+    /// until the cluster forgets the ticket, and a node's row until the node is removed. A removed node's public key then has a
+    /// row until that key belongs to a member again.
     Admissions = 9,
-    /// Keys by lease: id and key -> nothing. One row for each live key that is attached to a lease.
+    /// An index of keys by lease: lease ID and key -> nothing. One row for each live key that is attached to a lease.
     LeaseKeys = 10,
     /// The rows of a restore in progress that will replace [`Self::Leases`].
     StagedLeases = 11,
     /// The rows of a restore in progress that will replace [`Self::LeaseKeys`].
     StagedLeaseKeys = 12,
-    /// Users, roles, clients, and the key for tokens.
+    /// Authentication data: users, roles, clients, and the secret key for tokens.
     Auth = 13,
 }
 
@@ -43,7 +44,7 @@ impl Table {
     /// The number of tables.
     pub(crate) const COUNT: usize = Self::ALL.len();
 
-    /// All tables, each at the index of its number, which is also the order in a snapshot.
+    /// All tables, in the order in which a snapshot holds them. A table's index in this array is its number.
     pub const ALL: [Self; 14] = [
         Self::Keys,
         Self::Tombstones,
@@ -61,8 +62,8 @@ impl Table {
         Self::Auth,
     ];
 
-    /// The table whose number goes into the checksums of this table's rows. That is normally this table. A restore's staging
-    /// table uses the table that it will replace.
+    /// The table whose number goes into the checksums of this table's rows. That is normally this table itself. For a table that
+    /// stages the rows of a restore, it is the table that those rows will replace.
     pub(crate) const fn sealed_for(self) -> Self {
         match self {
             Self::StagedKeys => Self::Keys,
@@ -78,7 +79,7 @@ impl Table {
         self as u8
     }
 
-    /// The table of a number; none if this version does not know it.
+    /// Returns the table with the number `id`, or `None` if this build knows no such table.
     pub fn from_id(id: u8) -> Option<Self> {
         Self::ALL.get(usize::from(id)).copied()
     }

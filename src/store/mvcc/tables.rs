@@ -56,8 +56,8 @@ pub(crate) enum Slice {
 }
 
 impl Slice {
-    /// Converts a subslice of these bytes to `Bytes`. It is copied only if sharing would pin a database page
-    /// or a much longer row.
+    /// Converts `part`, a subslice of these bytes, to `Bytes`. The result shares their memory if it can. `part` is copied only
+    /// if sharing would keep a database page, or a much longer row read from disk, in memory.
     pub(crate) fn part(&self, part: &[u8]) -> Bytes {
         match self {
             Self::Memory(bytes) => bytes.slice_ref(part),
@@ -78,7 +78,7 @@ impl Deref for Slice {
     }
 }
 
-/// A view of the tables as they were after one request. Clones are the same view.
+/// A read-only view of the tables as they were after one request. Later writes do not affect it or its clones.
 #[derive(Clone)]
 pub(crate) struct Tables {
     /// The number of the last write that this view sees. Writes are numbered from when the store was opened.
@@ -93,23 +93,24 @@ pub(crate) struct Tables {
 #[derive(Clone)]
 pub(crate) struct StackedLayer {
     layer: Arc<Layer>,
-    /// The changes that were moved to a temporary file because they were too large for memory. They all belong to this layer's
-    /// first write.
+    /// Changes that were moved to a temporary file because they were too large for memory. They all come from the first write in
+    /// this layer, so they are older than the changes in `layer`.
     spilled: Option<Spilled>,
     below: Below,
-    /// Whether a checkpoint has written the layer, which is then only a read cache.
+    /// Whether a checkpoint has already written this layer to disk. If so, the layer stays in memory only as a read cache.
     is_saved: bool,
     /// Whether a single batch of log entries has made this layer far larger than usual.
     is_oversized: bool,
 }
 
 impl StackedLayer {
-    /// The memory that its changes take.
+    /// The memory that this layer takes, including the page cache of its temporary file, if it has one.
     fn memory_bytes(&self) -> usize {
         self.layer.bytes() + self.spilled.as_ref().map_or(0, |spilled| spilled.file.cache_bytes)
     }
 
-    /// Visits a table's changes in the layer's temporary file, in key order. A removed row is `None`.
+    /// Calls `visit`, in key order, for each change of `table` that this layer has moved to its temporary file. A removed row is
+    /// passed as `None`.
     fn visit_spilled<E: From<StateError>>(
         &self,
         table: Table,
@@ -125,8 +126,9 @@ impl StackedLayer {
     }
 }
 
-/// For each table, the table to read in the older layers and on disk if a row is not in this layer. That is normally the same
-/// table. After a restore it may be the staging table that has replaced this table, or `None` if the table was emptied.
+/// Says where a read continues if a row is not in a layer of changes. For each table, it names the table to read in the older
+/// layers and on disk. That is normally the same table. After a restore it may be the staging table that replaced the table, or
+/// `None` if the table was emptied.
 type Below = [Option<Table>; Table::COUNT];
 
 const SAME_BELOW: Below = {
@@ -142,7 +144,7 @@ const SAME_BELOW: Below = {
 /// A view's access to the tables on disk, which lie below all layers in memory.
 #[derive(Clone)]
 enum OnDisk {
-    /// All rows are in the layers.
+    /// There are no tables on disk. All rows are in memory.
     Nothing,
     /// Tables exist on disk, but this view may not read them, because its reader must not block.
     OutOfReach,
@@ -150,7 +152,7 @@ enum OnDisk {
 }
 
 impl Tables {
-    /// A view of the tables on disk, without any layers.
+    /// Creates a view of only the tables on disk, with no changes in memory above them.
     pub(crate) fn on(disk: Arc<DiskTables>) -> Self {
         Self { at: 0, layers: Arc::new([]), disk: OnDisk::There(disk) }
     }
@@ -165,14 +167,15 @@ impl Tables {
         Self { at: self.at, layers: self.layers.clone(), disk }
     }
 
-    /// The same view without the layer that a checkpoint has already written to disk, and that stays in memory only as a read cache.
+    /// Returns this view without its read cache. That cache is the layer of changes that stays in memory after a checkpoint has
+    /// written it to disk.
     pub(crate) fn without_cache(self) -> Self {
         let layers = self.layers.iter().filter(|stacked| !stacked.is_saved).cloned().collect();
         Self { layers, ..self }
     }
 
-    /// The memory that this view keeps alive, as an address and a size for each layer and for the cache of each temporary file.
-    /// Several views can share an allocation, and then report the same address.
+    /// Lists the memory that this view keeps alive, as pairs of address and size. There is one pair for each layer of changes,
+    /// and one for each temporary file's cache. Views that share an allocation report the same address for it.
     pub(crate) fn allocations(&self) -> impl Iterator<Item = (usize, usize)> {
         let layers =
             self.layers.iter().map(|stacked| (Arc::as_ptr(&stacked.layer).addr(), stacked.layer.bytes()));
@@ -180,7 +183,8 @@ impl Tables {
         layers.chain(files.map(|file| (Arc::as_ptr(file).addr(), file.cache_bytes)))
     }
 
-    /// Whether the caller may wait for the disk.
+    /// Whether reads through this view may block on the disk. It is false for a view from `in_memory`, unless there are no
+    /// tables on disk.
     pub(crate) fn has_disk(&self) -> bool {
         !matches!(self.disk, OnDisk::OutOfReach)
     }
@@ -190,7 +194,7 @@ impl Tables {
         if self.has_disk() { Ok(&spilled.tables) } else { Err(StateError::NotInMemory) }
     }
 
-    /// The value of a key.
+    /// Returns the row stored under `key` in `table`, or `None` if there is none.
     pub(crate) fn get(&self, table: Table, key: &[u8]) -> Result<Option<Slice>, StateError> {
         self.get_in(&mut BytesMut::new(), table, key)
     }
@@ -246,7 +250,7 @@ impl Tables {
         self.rows(table, (Bound::Unbounded, Bound::Unbounded))
     }
 
-    /// The database's count of a table's rows, or `None` if this view has layers in memory.
+    /// The number of rows in `table` on disk. Returns `None` if this view has layers of changes in memory, or cannot read the disk.
     pub(crate) fn count_on_disk(&self, table: Table) -> Result<Option<u64>, StateError> {
         match &self.disk {
             OnDisk::There(disk) if self.layers.is_empty() => disk.count(table).map(Some),
@@ -255,7 +259,7 @@ impl Tables {
     }
 }
 
-/// Rows in the order of their keys.
+/// An iterator over a table's rows in key order. It merges the changes in memory with the rows on disk.
 pub(crate) struct Rows {
     /// The scans of the layers, the newest first.
     layers: Vec<Scan>,
@@ -301,7 +305,7 @@ impl Iterator for Rows {
     }
 }
 
-/// A row, for comparing two states.
+/// A row as table, key and value. Tests use it to compare two states.
 #[cfg(test)]
 pub(crate) type Row = (Table, Vec<u8>, Vec<u8>);
 

@@ -1,10 +1,11 @@
-//! Decodes transactions with little spare capacity in their lists.
+//! Decodes protobuf transactions without wasting memory on spare `Vec` capacity.
 //!
-//! A vector makes room for four elements when it gets its first. Nested transactions of one operation each would take four
-//! times the memory of a flat one. Here a list has at most twice the capacity that it needs.
+//! A `Vec` allocates space for four elements at its first push. Nested transactions with one operation each would thus take four
+//! times the memory of a flat transaction. With this decoder, a list has at most twice the capacity that it needs.
 //!
 //! # Invariants
-//! This decoder accepts the same bytes as the generated decoder of prost 0.14, and gives an equal message.
+//!
+//! This decoder accepts the same bytes as the generated decoder of prost 0.14, and produces an equal message.
 
 use aspen_model::request::Op;
 use aspen_model::request_op::Request as OneOf;
@@ -13,13 +14,14 @@ use bytes::{Buf, BufMut};
 use prost::encoding::{DecodeContext, WireType, message};
 use prost::{DecodeError, Message, Name};
 
-/// A message that is decoded with little spare capacity in its lists.
+/// Wraps a protobuf message so that decoding allocates little spare capacity in the `Vec`s of its transactions.
 #[derive(Debug, Default)]
 pub struct Tight<M>(pub M);
 
 /// A message that can contain a transaction.
 trait Nesting: Message + Default {
-    /// Decodes the protobuf field `number` into this message, with little spare capacity in its lists.
+    /// Like prost's `merge_field`, decodes the field `number` into this message. Unlike it, allocates little spare capacity in
+    /// the `Vec`s of transactions.
     fn merge_tightly(
         &mut self,
         number: u32,
@@ -99,7 +101,7 @@ impl Nesting for TxnRequest {
     }
 }
 
-/// Gives an empty list the capacity for one element.
+/// If `list` is empty, reserves space for exactly one element, so that the first push does not allocate space for four.
 fn begin<T>(list: &mut Vec<T>) -> &mut Vec<T> {
     if list.is_empty() {
         list.reserve_exact(1);

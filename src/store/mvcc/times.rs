@@ -33,26 +33,27 @@ use super::tables::{TableWriter, Tables};
 /// is needed, because leaders' clocks may differ by a second or two.
 const AHEAD_MAX_MS: u64 = 60_000;
 
-// The keys of the rows with times, which must stay stable. `NEWEST` holds the newest run of revisions with the same time. The
-// key of each earlier run consists of `PREFIX` and the run's last revision.
+// The keys of the rows that record revision times. They must stay stable. Consecutive revisions with the same time share one
+// row. `NEWEST` is the key of the newest such row. An older row's key is `PREFIX` followed by the row's last revision.
 const NEWEST: &[u8] = b"times";
 const PREFIX: &[u8] = b"times/";
 const END: &[u8] = b"times0";
 
-/// The newest span, which is a run of revisions with the same time. Further revisions join it. It is on disk, and must stay stable.
+/// The newest span, a run of consecutive revisions that have the same recorded time. New revisions are added to this span. It is
+/// stored on disk, and must stay stable.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Newest {
-    /// Its first revision, which may not exist yet.
+    /// The span's first revision, which may not exist yet.
     first: Revision,
     time_ms: u64,
-    /// The time of the span before it, or 0.
+    /// The time of the previous span, or 0 if there is none.
     previous_ms: u64,
-    /// The last logged reading of the leader's clock. It is below `time_ms` after a clock has gone back.
+    /// The last reading of the leader's clock that a logged request carried. It is below `time_ms` if the clock has gone back.
     clock_ms: u64,
-    /// The first revision with a time.
+    /// The first revision whose time was recorded.
     timed_from: Revision,
-    /// The time at which recording began. Revisions before `timed_from` have no recorded time, but were made no later than this
-    /// second.
+    /// When the cluster began to record the times of revisions. Revisions before `timed_from` have no recorded time, but were
+    /// made no later than this second.
     timed_since_ms: u64,
     repeated: Option<Repeated>,
 }
@@ -72,9 +73,9 @@ impl Newest {
         head::load(tables, NEWEST)
     }
 
-    /// Whether to discard this span and restart recording from the leader's clock. That is so if the span's time is far ahead of
-    /// the clock, and no readable revision has an earlier recorded time. Recorded times never decrease, so without a restart, a
-    /// clock that was once years ahead would freeze them for years.
+    /// Whether to discard the newest recorded time and restart recording from the leader's clock, `clock_ms`. Two conditions
+    /// must hold: that time is far ahead of the clock, and no readable revision has an earlier recorded time. Recorded times
+    /// never decrease, so without a restart, a clock that was once years ahead would freeze them for years.
     fn is_obsolete(&self, Revisions { current, compacted }: Revisions, clock_ms: u64) -> bool {
         let is_unused = self.timed_from > current || self.first.min(current) <= compacted;
         is_unused && is_far_ahead(self.time_ms, clock_ms)
@@ -89,7 +90,8 @@ fn span_key(last: Revision) -> Vec<u8> {
     [PREFIX, &last.0.to_be_bytes()].concat()
 }
 
-/// Records the leader's time `clock_ms` as the time of the revisions that follow.
+/// Records the leader's time `clock_ms` as the time of the revisions that follow. If the clock has gone back, those revisions
+/// normally keep the last recorded time instead, because recorded times never decrease.
 pub(crate) fn advance(
     tables: &mut TableWriter,
     revisions: Revisions,
@@ -114,11 +116,11 @@ pub(crate) fn advance(
         }
         (newest.first, newest.time_ms) = (first, clock_ms);
     } else if newest.first > current && is_far_ahead(newest.time_ms, clock_ms) {
-        // The newest span has no revision yet, so its time, which is far ahead of the clock, can still be lowered.
+        // The newest recorded time is far ahead of the clock, but no revision has that time yet, so it can still be lowered.
         newest.time_ms = clock_ms.max(newest.previous_ms);
     }
-    // If the clock was set back, record the period that now occurs twice. The exception is a clock that is earlier than all
-    // recorded times, as on a machine without a clock battery: it does not make those times ambiguous.
+    // If the clock was set back, record the period that now occurs twice. Skip this if the clock is earlier than all recorded
+    // times, as on a machine without a clock battery. Such a clock does not make the recorded times ambiguous.
     if is_far_ahead(newest.time_ms, clock_ms) && clock_ms >= newest.timed_since_ms {
         let earlier = newest.repeated.filter(|earlier| earlier.until > revisions.compacted);
         let from_ms = earlier.map_or(clock_ms, |earlier| earlier.from_ms.min(clock_ms));
@@ -128,13 +130,15 @@ pub(crate) fn advance(
     Ok(())
 }
 
-/// Corrects the time for new revisions after a compaction. If the compaction has discarded recorded times that were far ahead of
-/// the leader's last logged clock reading, new revisions get that reading again.
+/// After a compaction, resets the time of new revisions if that time is far ahead of the leader's clock. The reset is possible
+/// once the compaction has discarded the times that were recorded too far ahead. New revisions then get the leader's last logged
+/// clock reading.
 pub(crate) fn follow_compaction(tables: &mut TableWriter, revisions: Revisions) -> Result<(), StateError> {
     Newest::load(tables)?.map_or(Ok(()), |newest| advance(tables, revisions, newest.clock_ms))
 }
 
-/// Deletes up to `max_count` rows of revision times that end before the compacted revision. Returns whether more are left.
+/// Deletes up to `max_count` rows of revision times. Only rows whose revisions are all below `compacted` are deleted. Returns
+/// whether more such rows are left.
 pub(crate) fn purge(
     tables: &mut TableWriter,
     compacted: Revision,
@@ -155,10 +159,10 @@ pub(crate) fn purge(
 pub enum NoRevision {
     /// The requested time is before the oldest readable revision, or before times were first recorded.
     TooOld { earliest_ms: u64 },
-    /// The time has not come yet.
+    /// The requested time is in the future.
     Future { now_ms: u64 },
-    /// The answer depends on recorded times that are, or once were, far ahead of the clock. Compacting at the revision `until`
-    /// discards those times.
+    /// The lookup is unreliable, because it depends on revision times that were recorded far ahead of the clock. The clock may
+    /// have caught up since. Compacting at the revision `until` discards those times.
     TimesAhead { from: Revision, until: Revision },
 }
 
@@ -174,7 +178,8 @@ impl<'t> Times<'t> {
         Ok(Self { tables, revisions: Head::load(tables)?.revisions, newest: Newest::load(tables)? })
     }
 
-    /// The first `max_count` runs of revisions with the same time, cut to the range from `from` to `to`.
+    /// Returns the recorded times of the revisions from `from` to `to`, inclusive. Each `TimeSpan` covers consecutive revisions
+    /// with the same time. Only the first `max_count` spans are returned.
     pub(crate) fn spans(
         &self,
         from: Revision,
@@ -199,7 +204,7 @@ impl<'t> Times<'t> {
         Ok(spans)
     }
 
-    /// The time of a revision, if it has one.
+    /// When `revision` was made, or `None` if no time is recorded for it.
     pub(crate) fn time_ms(&self, revision: Revision) -> Result<Option<u64>, StateError> {
         Ok(self.spans(revision, revision, 1)?.first().map(|span| span.time_ms))
     }

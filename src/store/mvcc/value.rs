@@ -11,7 +11,8 @@ use super::table::Table;
 use super::tables::Slice;
 use crate::files::format::packed::{ExpandError, Value};
 
-/// A value whose row has passed its checksum. It is expanded only when its bytes are needed.
+/// A stored value whose row's checksum has been verified. If the value is compressed, it is decompressed only when its bytes are
+/// needed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StoredValue<'a> {
     at: ChangeId,
@@ -55,7 +56,7 @@ fn corrupt(at: ChangeId, error: &ExpandError) -> StateError {
     StateError::malformed(Table::Changes, &at.to_key(), error.to_string())
 }
 
-/// The row of the change that sets a key.
+/// Encodes the checksummed row for `Table::Changes` that records a put of `value` to `key`.
 pub(crate) fn encode_change_row(key: &[u8], live: KeyMeta, previous: Previous, value: Value<'_>) -> Vec<u8> {
     let (is_compressed, tail) = match value {
         Value::Plain(plain) => (false, plain),
@@ -82,7 +83,8 @@ pub(crate) fn open_change<'a>(
 }
 
 /// The length that a change's row would have if its value were not compressed. The row's checksum is not verified, so the
-/// value's recorded length may be corrupt. For a compressed value, that length is therefore capped at `ENTRY_MAX_BYTES`.
+/// uncompressed length recorded in the row may be corrupt. If that length is implausible, for example above `ENTRY_MAX_BYTES`,
+/// the row's stored length is returned instead.
 pub(crate) fn original_row_bytes(sealed: &[u8]) -> usize {
     match postcard::take_from_bytes(sealed.get(CHECKSUM_BYTES..).unwrap_or_default()) {
         Ok((ChangeHeader { is_compressed: true, .. }, tail)) => {

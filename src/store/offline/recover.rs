@@ -1,14 +1,15 @@
-//! Turns a surviving member into a cluster of one, after a majority is lost permanently.
+//! Turns a surviving member into a new cluster of one, after a majority of the members is lost permanently.
 //!
-//! The survivor keeps its whole log, including entries that it does not know to be committed, because they
-//! may have been acknowledged. It appends an entry in a new term that makes it the only member. It raises the
-//! revision above any that the lost members may have reported to clients. It also gets a new cluster ID, so
-//! that a returning member, whose history differs, cannot talk to it. The caller holds the directory's lock.
+//! The survivor keeps its whole log. That includes entries that it does not know to be committed, because they may have been
+//! acknowledged to clients. The recovery appends an entry in a new term that makes the survivor the only member. It raises the
+//! store's revision above any that the lost members may have reported to clients. It also assigns a new cluster ID, so that a
+//! lost member that returns with a different history cannot talk to the survivor. The caller must hold the directory's lock.
 //!
 //! # Invariants
-//! A crash is harmless. The cluster ID changes first, together with a marker that keeps the node from
-//! starting, so the node is never the only member of the *old* cluster. The next recovery completes an
-//! interrupted one, under the same new ID.
+//!
+//! A crash during a recovery is harmless. The cluster ID changes first, together with a marker that keeps the node from
+//! starting. So the node is never the only member of the *old* cluster. The next recovery completes an interrupted one, under
+//! the same new ID.
 
 use std::path::Path;
 
@@ -61,8 +62,8 @@ fn advice(damage: &StorageFault) -> String {
     if !damage.is_corruption() {
         return "check the disk and the file's permissions, then run this command again".to_owned();
     }
-    // The advice must name the data directory. The corrupt file is either directly in it, or in its subdirectory for the log or
-    // for the snapshots.
+    // The suggested command needs the path of the data directory. That is the corrupt file's parent directory, or one level
+    // higher if the file belongs to the log or is a snapshot.
     let parent = disk::parent(&damage.file);
     let is_below = parent.ends_with(LOG_DIR) || parent.ends_with(SNAPSHOT_DIR);
     format!(
@@ -78,10 +79,10 @@ impl RecoverError {
     }
 }
 
-/// A member of the cluster, as the survivor knew it last.
+/// A member of the lost cluster, according to the last membership that the surviving node has.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LastMember {
-    /// Its id.
+    /// The member's node ID.
     pub node_id: NodeId,
     /// The member's key and addresses.
     pub info: NodeInfo,
@@ -91,11 +92,11 @@ pub struct LastMember {
 
 /// What the surviving node's data directory holds, and what a recovery would do with it.
 pub struct RecoveryPlan {
-    /// What was found in the directory.
+    /// The result of verifying the data directory.
     pub report: Report,
     /// The ID of the surviving node, which becomes the new cluster's only member.
     pub node_id: NodeId,
-    /// The cluster that lost its quorum, as far as the directory still knows.
+    /// The ID of the cluster that lost its quorum, if the data directory still records it.
     pub from: Option<ClusterId>,
     /// The members in the last membership entry, which need not be committed.
     pub members: Vec<LastMember>,
@@ -103,11 +104,11 @@ pub struct RecoveryPlan {
     pub last: Option<LogId>,
     /// The last entry that the survivor knows to be committed.
     pub committed: Option<LogId>,
-    /// The survivor's revision, with its whole log applied.
+    /// The revision that the surviving node will have once its whole log is applied.
     pub revision: Revision,
-    /// The number of keys at that revision.
+    /// The number of keys that the surviving node will have once its whole log is applied.
     pub keys: u64,
-    /// Whether an earlier recovery was cut short.
+    /// Whether an earlier recovery of this directory was interrupted.
     pub is_unfinished: bool,
     /// Whether the lost cluster had begun to remove the survivor.
     is_departing: bool,
@@ -124,16 +125,17 @@ pub struct RecoveryPlan {
 /// The result of a recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovered {
-    /// The new cluster.
+    /// The ID of the new cluster.
     pub cluster_id: ClusterId,
-    /// The entry that made the node its only member.
+    /// The ID of the log entry that made this node the new cluster's only member.
     pub log_id: LogId,
 }
 
-/// Verifies the survivor's directory, and plans the recovery. It changes nothing.
+/// Verifies the surviving node's data directory, and plans the recovery. No file is changed.
 ///
 /// # Errors
-/// If the directory is corrupt or unreadable, belongs to no cluster, or has a snapshot to install.
+///
+/// If the directory is corrupt or unreadable, belongs to no cluster, or has a snapshot that is not installed yet.
 pub fn plan(dir: &Path) -> Result<RecoveryPlan, RecoverError> {
     let Verification { report, log, state: facts, snapshots, public_key, recovery, .. } =
         verify::verify_files(dir)?;
@@ -144,8 +146,8 @@ pub fn plan(dir: &Path) -> Result<RecoveryPlan, RecoverError> {
     else {
         return Err(RecoverError::NoCluster);
     };
-    // A snapshot that is not installed yet prevents a new recovery, but not the completion of an interrupted one. The node
-    // cannot start to install the snapshot until that recovery is complete.
+    // Refuse a new recovery while a snapshot waits to be installed. An interrupted recovery may still be completed, because
+    // until then the node cannot start, and so cannot install the snapshot.
     if recovery.is_none() && snapshots.iter().any(|snapshot| snapshot.meta.last_log_id > facts.applied) {
         return Err(RecoverError::SnapshotPending);
     }
@@ -182,7 +184,8 @@ pub fn plan(dir: &Path) -> Result<RecoveryPlan, RecoverError> {
     })
 }
 
-/// The last membership in the log, or that of the state if the log has none.
+/// Returns the last membership in the log. If the log has none newer than `of_state`, the membership stored in the state,
+/// returns `of_state`.
 fn last_membership(log: &VerifiedLog, of_state: StoredMembership) -> Result<StoredMembership, StorageFault> {
     let mut found = of_state;
     // Only the entries after the state's membership need to be searched, because the state already reflects all earlier memberships.
@@ -199,12 +202,12 @@ fn last_membership(log: &VerifiedLog, of_state: StoredMembership) -> Result<Stor
     Ok(found)
 }
 
-/// Builds the request that raises the store's revision, which the recovery logs after the new membership. Clients may have seen
-/// the revisions of acknowledged writes that the survivor lacks, and those revisions must not be used again.
+/// Builds the request that raises the store's revision. The recovery logs it after the new membership. The surviving node may
+/// lack acknowledged writes whose revisions clients have seen, and those revisions must not be used again.
 fn raise_revision_request(node_id: NodeId) -> Proposal {
     let step = RestoreStep::raise_revision(RestoreId::random());
-    // This text must not end in "alone". Releases up to 0.1.3 ended it so, and `aspen restore` uses that ending to recognize
-    // their recoveries, which generated an unrelated cluster ID.
+    // This text must not end in "alone". `aspen restore` takes that ending to mean a recovery by release 0.1.3 or earlier. Those
+    // releases generated a cluster ID unrelated to the old one.
     let detail = format!("forced a new cluster of node {node_id} alone, with a related ID");
     let record = AuditRecord::begin(node_id, "owner of the data directory", "recover", &detail).done();
     encode_request(&Request { audit: Some(Box::new(record)), ..Request::new(step) })
@@ -230,15 +233,17 @@ impl RecoveryPlan {
         !self.is_unfinished && !self.is_excluded && !self.members.iter().any(is_other)
     }
 
-    /// The first and the last index of the entries that the survivor holds, but does not know to be committed.
+    /// The first and the last index of the log entries that the surviving node holds but does not know to be committed. Returns
+    /// `None` if there are no such entries.
     pub fn uncommitted(&self) -> Option<(u64, u64)> {
         let first = self.committed.map_or(0, |committed| committed.index + 1);
         self.last.filter(|last| last.index >= first).map(|last| (first, last.index))
     }
 
-    /// Makes the new cluster.
+    /// Runs the recovery: changes the data directory so that this node is the only member of a cluster with a new ID.
     ///
     /// # Errors
+    ///
     /// [`RecoverError`]. The next call completes an interrupted recovery.
     pub fn carry_out(&self) -> Result<Recovered, RecoverError> {
         let dir = &self.report.data_dir;
@@ -250,8 +255,9 @@ impl RecoveryPlan {
         let info = NodeInfo { public_key: self.public_key, ..info };
         let ends = Ends { log: &self.log, applied: self.applied };
         let mut requests = vec![raise_revision_request(self.node_id)];
-        // If the lost cluster had begun to remove the survivor, cancel that removal. The pending removals of other members are
-        // deleted by the new membership. The request needs cluster version 4, which any cluster with a pending removal has.
+        // If the lost cluster had begun to remove this node, cancel that removal. Pending removals of other members need no
+        // request, because applying the new membership deletes them. The cancellation needs cluster version 4, and any cluster
+        // with a pending removal has at least that version.
         if self.is_departing {
             let stay = Request::new(Admission::stay(self.node_id));
             requests.push(encode_request(&stay).expect("the request is small"));

@@ -1,12 +1,12 @@
 //! Rebuilds a corrupt or missing state from the latest intact snapshot and the log after it.
 //!
-//! A state can be rebuilt by applying the log, but a log or a vote cannot. If those are corrupt, the node
-//! must not vote, because it may have lost an acknowledged entry or a vote. A repair changes no file when in
-//! doubt, and never deletes one: corrupt files are kept under another name. The caller holds the data
-//! directory's lock.
+//! A state can be rebuilt by applying the log, but a log or a vote cannot be rebuilt. If the log or the vote is corrupt, the
+//! node must not vote, because it may have lost an acknowledged entry or a vote. When in doubt, a repair changes no file. It
+//! never deletes one: corrupt files are kept under another name. The caller must hold the data directory's lock.
 //!
 //! # Invariants
-//! - Entries are applied only up to the committed one, because later entries may still be truncated.
+//!
+//! - Entries are applied only up to the last committed one, because later entries may still be truncated.
 //! - The new state is verified completely before it replaces the old one.
 
 use std::path::{Path, PathBuf};
@@ -29,7 +29,8 @@ use crate::types::{LogId, SnapshotMeta};
 use crate::wal::LOG_DIR;
 use crate::wal::verify::VerifiedLog;
 
-/// A repair keeps each corrupt file under a new name. This is the most such copies of one file that may exist.
+/// The most corrupt copies of one file that may exist. A repair does not delete a corrupt file, but renames it to
+/// `<name>.damaged-<n>`.
 const REPAIR_KEPT_MAX_COUNT: u32 = 1_000;
 
 /// Why a repair failed. A repair never deletes data.
@@ -54,7 +55,7 @@ pub enum RepairError {
     /// The log has become corrupt since it was verified, or the new state fails its verification.
     #[error("{0}. Nothing was replaced")]
     StorageFault(StorageFault),
-    /// Too many corrupt copies are already kept.
+    /// A corrupt file cannot be renamed, because earlier repairs have already kept `REPAIR_KEPT_MAX_COUNT` corrupt copies of it.
     #[error("there are already {} corrupt copies next to {}. Move some of them elsewhere", REPAIR_KEPT_MAX_COUNT, path.display())]
     TooManyKept {
         /// The file that was to be moved out of the way.
@@ -62,14 +63,14 @@ pub enum RepairError {
     },
 }
 
-/// What can be done about a data directory.
+/// The repair plan for a data directory: the result of verifying it, and the action that it needs.
 pub struct Plan {
     /// The result of verifying the directory.
     pub report: Report,
     /// The repair that the directory needs.
     pub action: Action,
-    /// The last log entry that the intact files show to be committed. If the state is intact, this may include the hash of all
-    /// entries up to that one; otherwise it never does.
+    /// The last log entry that the intact files show to be committed. The position may also include the log's running hash up to
+    /// that entry, but only if the state is intact.
     pub committed: Option<Position>,
     /// The cluster's members as recorded in the state, if the state is intact.
     pub members: Vec<Peer>,
@@ -82,12 +83,12 @@ pub struct Plan {
 pub enum Action {
     /// The directory is intact.
     Nothing,
-    /// Move corrupt snapshots out of the way; the node makes another one.
+    /// Only snapshots are corrupt. The repair renames them so that they are not used, and the node later writes a new snapshot.
     SetSnapshotsAside {
         /// The corrupt snapshots.
         files: Vec<PathBuf>,
     },
-    /// Rebuild the state.
+    /// The state is corrupt or missing. The repair rebuilds it from a snapshot, if there is one, and the committed log entries.
     RebuildState {
         /// The snapshot to start from, or `None` to apply the log from its first entry.
         snapshot: Option<PathBuf>,
@@ -113,9 +114,10 @@ pub enum Action {
 /// The result of a repair.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Repaired {
-    /// Where the corrupt files are now.
+    /// The new paths of the corrupt files, which the repair renamed instead of deleting.
     pub kept: Vec<PathBuf>,
-    /// The last log index in the new state.
+    /// The index of the last log entry applied to the rebuilt state. It is `None` if the state was not rebuilt, or has no
+    /// entries applied.
     pub applied_index: Option<u64>,
 }
 
@@ -135,8 +137,9 @@ pub fn plan(dir: &Path) -> Result<Plan, VerifyError> {
     Ok(Plan { report: verification.report, action, committed, members, log: verification.log, base })
 }
 
-/// Returns `log_id` with the hash of all log entries up to it. The hash is computed from the state's own hash and the entries
-/// that follow. Returns `None` if the state has no such hash, or if the log does not lead from the state to `log_id`.
+/// Returns `log_id` with the log's running hash up to that entry. It starts from the hash stored in the state, and adds the log
+/// entries after the state's last applied one. Returns `None` if the state stores no hash, or if the log does not lead from the
+/// state to `log_id`.
 fn position(state: &StateFileSummary, log: Option<&VerifiedLog>, log_id: LogId) -> Option<Position> {
     let (mut last, mut lineage) = state.applied.zip(state.lineage)?;
     while last.index < log_id.index {
@@ -206,8 +209,9 @@ fn decide(verification: &Verification) -> (Action, Option<SnapshotSummary>) {
     }
 }
 
-/// The snapshot to rebuild from: the newest one, or `None` if there is none and the log is not purged. It fails if no snapshot covers the
-/// purged entries, or if the log has another ID at the snapshot's last index.
+/// Chooses the snapshot from which to rebuild the state, which is the newest one. Returns `None` if there is no snapshot and the
+/// log is not purged, so that the log alone suffices. Fails if no snapshot covers the purged entries, or if the log and the
+/// snapshot have different log IDs at the snapshot's last index.
 fn base(log: &VerifiedLog, snapshots: &[SnapshotSummary]) -> Result<Option<SnapshotSummary>, String> {
     let purged = log.facts.purged;
     let newest = snapshots.iter().max_by_key(|snapshot| snapshot.meta.last_log_id);
@@ -231,17 +235,20 @@ fn base(log: &VerifiedLog, snapshots: &[SnapshotSummary]) -> Result<Option<Snaps
 }
 
 impl Plan {
-    /// Whether the plan rebuilds the state without a risk of losing writes. That needs a log that ends cleanly. A log that ends
-    /// abruptly may have had its end overwritten, and the corrupt state may then have held writes that the log lacks.
+    /// Whether the plan is to rebuild the state, and that cannot lose writes. This requires a log that ends with a commit
+    /// marker. Without the marker, the log's end may have been overwritten, and the corrupt state may have held writes that the
+    /// log lacks.
     pub fn is_lossless(&self) -> bool {
         matches!(self.action, Action::RebuildState { .. })
             && self.log.as_ref().is_some_and(|log| log.unmarked_end.is_none())
     }
 
-    /// Carries out the repair. `progress` receives the number of applied entries, and their total.
+    /// Runs the planned repair. While the state is rebuilt, `progress` receives the number of log entries applied so far, and
+    /// the total number to apply.
     ///
     /// # Errors
-    /// [`RepairError`]. A failed repair deletes no data either.
+    ///
+    /// [`RepairError`]. Even a failed repair deletes no data.
     pub fn carry_out(&self, progress: impl FnMut(u64, u64)) -> Result<Repaired, RepairError> {
         let mut repaired = Repaired::default();
         match &self.action {
@@ -270,7 +277,8 @@ impl Plan {
         Ok(repaired)
     }
 
-    /// Makes a new state beside the old one.
+    /// Builds a new state file next to the old one, and returns its path. It starts from the plan's snapshot, if any, and
+    /// applies the log entries with indexes in `from..to`.
     fn rebuild(
         &self,
         from: u64,

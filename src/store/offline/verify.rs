@@ -53,10 +53,10 @@ pub enum VerifyError {
     },
 }
 
-/// The value of [`Check::holds`] for a snapshot's file.
+/// The description that a snapshot file gets in the verification report, in the field [`Check::holds`].
 pub(crate) const SNAPSHOT: &str = "snapshot";
 
-/// What was found in a data directory.
+/// The result of verifying a data directory.
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {
     /// The directory.
@@ -65,7 +65,7 @@ pub struct Report {
     pub node_id: Option<NodeId>,
     /// The cluster, if the node belongs to one.
     pub cluster_id: Option<ClusterId>,
-    /// The last log index in the state, if that can be read.
+    /// The index of the last log entry applied to the state, if the state can be read.
     pub applied_index: Option<u64>,
     /// The last log index known to be committed.
     pub committed_index: Option<u64>,
@@ -84,11 +84,11 @@ pub struct Report {
 /// One file that was checked.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Check {
-    /// Its path in the data directory.
+    /// The file's path, relative to the data directory.
     pub file: PathBuf,
     /// A description of what the file holds, such as `"snapshot"`.
     pub holds: &'static str,
-    /// Records read.
+    /// The number of records that were read from the file.
     pub records: u64,
     /// The file's length in bytes. For the log's directory, it is the total of its files.
     pub bytes: u64,
@@ -149,7 +149,7 @@ pub(crate) fn verify_files(dir: &Path) -> Result<Verification, VerifyError> {
 }
 
 impl Report {
-    /// A report before the first check.
+    /// Creates a report for `dir` with no checks or findings yet.
     pub(crate) fn empty(dir: &Path) -> Self {
         Self {
             data_dir: dir.to_owned(),
@@ -168,7 +168,7 @@ impl Report {
     pub(crate) fn add(&mut self, path: &Path, holds: &'static str, records: u64, outcome: Outcome) {
         let file = path.strip_prefix(&self.data_dir).unwrap_or(path).to_owned();
         let length = |path: &Path| fs::metadata(path).map_or(0, |metadata| metadata.len());
-        // The log is a directory of files.
+        // If `path` is a directory, as the log is, its size is the total of its files.
         let bytes = fs::read_dir(path)
             .map_or_else(|_| length(path), |files| files.flatten().map(|file| length(&file.path())).sum());
         self.checks.push(Check { file, holds, records, bytes, outcome });
@@ -254,7 +254,8 @@ impl Verification {
         const HOLDS: &str = "log and votes";
         let path = dir.join(LOG_DIR);
         if wal::exists(&RealDisk, &path).is_ok_and(|is_there| !is_there) {
-            // If a state exists, there must have been a log too.
+            // The log is required if the node has been in a cluster. It is also required if a state file exists, because a node
+            // with a state must have had a log.
             let is_needed = self.is_member() || dir.join(STATE_FILE).exists();
             self.add_missing(&path, HOLDS, is_needed);
             self.log_is_whole = !is_needed;
@@ -310,8 +311,8 @@ impl Verification {
         for path in found.unfinished.into_iter().chain(states).chain(segments) {
             self.report.notes.push(format!("{} is incomplete; the next start removes it", path.display()));
         }
-        // The next start removes the incomplete files listed above. It removes an incomplete metadata file only if it has to
-        // create the metadata, so this note does not promise a removal.
+        // Unlike the notes above, this note does not promise a removal. The next start removes an incomplete metadata file only
+        // if it has to create the metadata.
         let metadata = Some(db::unfinished(&dir.join(METADATA_FILE))).filter(|path| path.exists());
         if let Some(path) = metadata {
             self.report.notes.push(format!("{} is incomplete and unused", path.display()));
@@ -326,7 +327,8 @@ impl Verification {
         self.known.as_ref().is_some_and(|known| known.is_foreign(&state.membership, logged.first(), snapshot))
     }
 
-    /// Checks that the state matches the log, and that the log continues it.
+    /// Cross-checks the state against the log, and adds any mismatch to the report. The state must belong to this cluster and
+    /// end at an entry that the log or a snapshot covers. No entries may be missing between the state and the log.
     fn state_against_log(&mut self, dir: &Path) {
         let (Some(state), Some(log)) = (&self.state, &self.log) else { return };
         let applied = state.applied;
@@ -368,8 +370,9 @@ impl Verification {
         }
     }
 
-    /// Reports a log that ends before the state. The log has lost writes, so a repair must not rebuild the
-    /// state from it.
+    /// Reports that the log ends before the state's last applied entry. The log has then lost writes, so it is marked as
+    /// corrupt, and a repair will not rebuild the state from it. The exception is a log that lacks its final commit marker, if
+    /// the node can still start: that only gets a note.
     fn log_behind_state(&mut self, dir: &Path, last: Option<LogId>, applied: Option<LogId>) {
         let is_wiped = self.log.as_ref().is_some_and(|log| log.unmarked_end.is_some());
         let ends = format!("at {}, but the state is at {}", show(last), show(applied));
@@ -386,7 +389,7 @@ impl Verification {
         self.log_is_whole = false;
     }
 
-    /// Marks a file as corrupt that is intact by itself, but contradicts another file.
+    /// Reports the file `name` as corrupt because it contradicts another file, even though it passed its own checks.
     fn mark_damaged(&mut self, dir: &Path, name: &str, place: FaultLocation, problem: String) {
         self.report.damage.push(StorageFault::new(&dir.join(name), place, problem));
         for check in self.report.checks.iter_mut().filter(|check| check.file == Path::new(name)) {

@@ -21,25 +21,28 @@ use crate::mvcc::tables::Tables;
 use crate::mvcc::times::{NoRevision, Times};
 use crate::mvcc::value::open_change;
 
-/// The most changes that one page scans, including those outside the requested keys. That takes some tens of milliseconds.
+/// The most changes that are scanned for one page of history, including changes outside the requested key range. Scanning that
+/// many takes some tens of milliseconds.
 const VISITED_MAX_COUNT: usize = 50_000;
 
-/// The most bytes of changes that one page scans. The checksum of each scanned change is verified.
+/// The most bytes of changes that are scanned for one page of history. Bytes are limited too, because each scanned change has
+/// its checksum verified.
 const VISITED_MAX_BYTES: usize = 16 * 1024 * 1024;
 
-/// The most changes that one page returns. Each needs a lookup of its timestamp.
+/// The most changes that one page of history returns. The number is limited because each returned change needs a lookup of its
+/// timestamp.
 const LISTED_MAX_COUNT: u64 = 1_000;
 
-/// Bytes of keys and values after which a page ends.
+/// A page of history ends once the keys and values that it returns reach this many bytes.
 const LISTED_MAX_BYTES: usize = 1024 * 1024;
 
-/// Some changes of a range of keys, the oldest first.
+/// One page of the past changes to a range of keys, the oldest first.
 #[derive(Debug)]
 pub struct HistoryPage {
     pub revision: Revision,
     pub compacted: Revision,
-    /// For each change, the key as it was afterwards, and the change's time in milliseconds since 1970 if that is known. A
-    /// deleted key has version 0.
+    /// The changes, each as a pair. The `KeyValue` is the key after the change, and has version 0 if the change deleted the key.
+    /// The number is the change's time in milliseconds since 1970, if that is known.
     pub changes: Vec<(KeyValue, Option<u64>)>,
     /// Where the next page begins: the first change that was not scanned. It is `None` on the last page.
     pub next: Option<HistoryPosition>,
@@ -53,18 +56,21 @@ impl HistoryPage {
 }
 
 impl StateReader {
-    /// Reads one page of changes. The caller must set a timeout.
+    /// Reads one page of the past changes that `query` selects. The caller must set a timeout.
     ///
     /// # Errors
-    /// If the state cannot be read. The inner error is [`KvError::Compacted`].
+    ///
+    /// If the state cannot be read. The inner error is [`KvError::Compacted`], if the requested revisions are compacted.
     pub async fn history(&self, query: HistoryQuery) -> Result<Result<HistoryPage, KvError>, StateError> {
         self.state.read_on_pool(ReadPriority::Last, move |tables, _| page(tables, &query)).await
     }
 
-    /// The newest revision, and the first `max_count` runs of revisions between `from` and `to` that were written in the same second. The
-    /// caller must set a timeout.
+    /// Returns the store's current revision, and the times of the revisions from `from` to `to`. Each `TimeSpan` covers
+    /// consecutive revisions that were written in the same second. Only the first `max_count` spans are returned. The caller
+    /// must set a timeout.
     ///
     /// # Errors
+    ///
     /// If the state cannot be read.
     pub async fn time_spans(
         &self,

@@ -21,24 +21,24 @@ use crate::runtime;
 pub const DISK_WATCH_INTERVAL_MS: u64 = 500;
 
 /// How long a follower with a nearly full disk waits for space before it refuses the leader's entries. The leader then sends
-/// them again. The leader's own timeout for the call is longer than this.
+/// them again. This wait is shorter than the leader's timeout for the call that sends the entries.
 const DISK_APPEND_WAIT_MS: u64 = 2_000;
 
-/// How long this node still reports that it has refused the leader's entries or snapshot for lack of disk space. If the leader
-/// still has that data, it sends it again much sooner.
+/// After this node refuses the leader's entries or snapshot for lack of disk space, it reports that refusal for this long. A
+/// leader that still has the data sends it again much sooner, and each new refusal restarts the period.
 const REFUSAL_VALID: Duration = Duration::from_secs(60);
 
 const _: () = assert!(DISK_WATCH_INTERVAL_MS + DISK_PROBE_WAIT_MS < HEARTBEAT_GAP_MAX_MS);
 const _: () = assert!(SYNC_STALLED_MS + DISK_WATCH_INTERVAL_MS < limits::REQUEST_TIMEOUT_MS);
 
-/// The disk of one data directory.
+/// Tracks the free space and the sync latency of the data directory's disk, and reserves space on it for writes.
 pub struct DiskHealth {
     space: Arc<Space>,
     watermarks: Arc<Watermarks>,
     state: StateReader,
-    /// The lock that is held while a checkpoint is written to resolve a shortage of space. The writing thread holds it even
-    /// after its caller has given up, because the disk may hang. Other callers wait for the lock, and then usually need no
-    /// checkpoint of their own.
+    /// Held while a checkpoint is written to resolve a shortage of space, so that only one such checkpoint runs at a time. The
+    /// disk may hang, so the writing thread keeps the lock even after its caller has given up. Other callers wait for the lock,
+    /// and then usually need no checkpoint of their own.
     saving: Arc<tokio::sync::Mutex<()>>,
     /// Set while the leader's entries or snapshot are refused for lack of disk space. It holds the shortage at the first
     /// refusal, and the time of the last refusal. It is cleared when entries or a snapshot are accepted.
@@ -47,7 +47,8 @@ pub struct DiskHealth {
 }
 
 impl DiskHealth {
-    /// Monitors the free space and the syncs. `state` is used to write a checkpoint when space is short.
+    /// Creates a monitor that reads the free space from `space`, and the sync times from `watermarks`. `state` is used to write
+    /// a checkpoint when space is short.
     pub fn new(space: Arc<Space>, watermarks: Arc<Watermarks>, state: StateReader) -> Self {
         Self { space, watermarks, state, saving: Arc::default(), refused: Mutex::default(), medium: "disk" }
     }
@@ -58,7 +59,7 @@ impl DiskHealth {
         Self { medium: "in-memory storage", ..self }
     }
 
-    /// What messages call the storage.
+    /// The word for this node's storage in messages: "disk" or "in-memory storage".
     pub fn medium(&self) -> &'static str {
         self.medium
     }
@@ -84,15 +85,16 @@ impl DiskHealth {
         self.space.reserve(growth, needed_bytes)
     }
 
-    /// Writes a checkpoint and then measures the free space, so that changes which were only in memory count at their real size
-    /// instead of an estimate. A failure is only logged here, because the store raises its own alarm.
+    /// Writes a checkpoint and then measures the free space. Changes that were only in memory then count at their real size on
+    /// disk, instead of an estimate. A failure is only logged here, because the store itself raises the alarm that makes the
+    /// node exit.
     async fn checkpoint(&self, saving: OwnedMutexGuard<()>) {
         let state = self.state.clone();
         let space = self.space.clone();
         let saved = runtime::blocking(move || {
             let _saving = saving;
-            // The accounting of disk space does not count a write as checkpointed if it finished while that checkpoint ran. So a
-            // second checkpoint follows, which has little or nothing to write.
+            // Checkpoint twice. If a write finishes while a checkpoint runs, the space accounting keeps that write's estimate
+            // until the next checkpoint. The second checkpoint clears such estimates, and has little or nothing to write.
             let saved = state.checkpoint().and_then(|_| state.checkpoint());
             space.measure();
             saved
@@ -106,17 +108,17 @@ impl DiskHealth {
         }
     }
 
-    /// The accounting of the disk's free space.
+    /// The tracker of the disk's free space.
     pub fn space(&self) -> &Arc<Space> {
         &self.space
     }
 
-    /// The monitor of the disk's syncs.
+    /// The monitor that times the disk's syncs.
     pub fn syncs(&self) -> &SyncMonitor {
         self.watermarks.syncs()
     }
 
-    /// The disk's status, from the last measurement of its free space.
+    /// The disk's status, based on the last measurement of its free space and on how long the sync in progress has taken.
     pub fn status(&self, now: Instant) -> DiskStatus {
         let found = self.space.last_measurement();
         let sync = self.watermarks.syncs().in_progress(now).map_or(Duration::ZERO, |(_, time)| time);
@@ -138,14 +140,16 @@ impl DiskHealth {
         }
     }
 
-    /// How long the current sync has taken, if it is stalled. Nothing can be made durable meanwhile.
+    /// If the disk sync in progress has taken at least `SYNC_STALLED_MS`, returns how long it has taken. Nothing can be made
+    /// durable during such a stall.
     pub fn hanging(&self, now: Instant) -> Option<Duration> {
         let stalled = Duration::from_millis(SYNC_STALLED_MS);
         let (_, time) = self.watermarks.syncs().in_progress(now)?;
         (time >= stalled).then_some(time)
     }
 
-    /// Waits a limited time for enough disk space to append `bytes` of entries from the leader. Returns whether they fit.
+    /// Reserves disk space to append `bytes` of entries from the leader, and waits up to `DISK_APPEND_WAIT_MS` for that space if
+    /// necessary. Returns whether the entries fit.
     pub async fn space_for_entries(&self, bytes: u64) -> bool {
         let needed_bytes = bytes.saturating_mul(DISK_BYTES_PER_REQUEST_BYTE);
         self.space.refresh_for(Growth::Frees, needed_bytes).await;

@@ -26,46 +26,49 @@ use crate::files::disk::Capacity;
 use crate::files::durability::watermarks::Watermarks;
 use crate::runtime;
 
-/// The default reserve is the disk's size divided by this number. It is for deletes, which write before they
-/// free anything, for compactions, and for requests that were accepted before the disk was found to be full.
+/// The default reserve of free disk space is the disk's size divided by this number. Writes that add data are refused once only
+/// the reserve is free. The reserve is kept for deletes, which write before they free anything, for compactions, and for
+/// requests that were accepted before the disk was found to be full.
 const DISK_RESERVE_DIVISOR: u64 = 8;
 
-/// The lower limit of the default reserve. On a small disk, a quarter of the disk is the limit instead. For comparison, the
-/// largest write grows the files by some megabytes.
+/// The minimum for the default reserve of free disk space. If a quarter of the disk is less than this, that quarter is the
+/// minimum instead. For comparison, the largest write grows the files by a few megabytes.
 pub const DISK_RESERVE_DEFAULT_MIN_BYTES: u64 = 16 * 1024 * 1024;
 
-/// Largest reserve by default. It has room for several of the largest requests; a larger one would only take
-/// space from the data.
+/// The maximum for the default reserve of free disk space. It is enough for several of the largest requests, and a larger
+/// reserve would only leave less space for data.
 pub const DISK_RESERVE_DEFAULT_MAX_BYTES: u64 = 1024 * 1024 * 1024;
 
-/// The size of the last reserve is the reserve divided by this number. Only votes, checkpoints and a restart may use that part
-/// of the reserve. Deletes and a leader's entries are refused if they would need it.
+/// The reserve of free disk space, divided by this number, gives the size of its final part, called the last reserve. Only
+/// votes, checkpoints and a restart may use that part. Deletes and a leader's entries are refused if they would need it.
 pub const DISK_LAST_RESERVE_DIVISOR: u64 = 4;
 
-/// Writes are accepted again once the free space exceeds the reserve by the reserve divided by this number.
-/// Without this margin, a nearly full disk would keep alternating between full and healthy.
+/// Sets the margin for accepting writes again after the disk was full. The free space must exceed the reserve by `reserve /
+/// DISK_RECOVERED_DIVISOR`. Without this margin, a nearly full disk would keep alternating between full and healthy.
 const DISK_RECOVERED_DIVISOR: u64 = 4;
 
-/// The most disk space that one byte of a request can take until it is compacted. The byte is stored in the log and in the
-/// state, a page can be twice as large as its content, and a page exists once more while it is copied.
+/// The most disk space that one byte of a request can take until it is compacted. The factor covers three effects. The byte is
+/// stored in both the log and the state. A database page can be twice as large as its content. A page exists twice while it is
+/// being copied.
 pub const DISK_BYTES_PER_REQUEST_BYTE: u64 = 6;
 
 /// The most disk space that one byte of a deleted key can take until the deletion is compacted. Two rows hold the key, their
 /// pages can be twice as large as their content, and those pages are copied.
 pub const DISK_BYTES_PER_DELETED_BYTE: u64 = 6;
 
-/// The most by which one request grows the files: the largest request, which also deletes as much as it may.
+/// The most bytes by which one request can grow the files on disk. It assumes a request of the maximum size that also deletes
+/// and copies as much as is allowed.
 const REQUEST_GROWTH_MAX_BYTES: u64 = limits::ENTRY_MAX_BYTES as u64 * DISK_BYTES_PER_REQUEST_BYTE
     + (DELETE_CEILING_BYTES + limits::DELETE_CEILING_KEYS * limits::KV_OVERHEAD_BYTES + COPY_CEILING_BYTES)
         as u64
         * DISK_BYTES_PER_DELETED_BYTE;
 
-/// On a nearly full disk, the free space is measured again each time that requests have asked for this many bytes, because other
-/// programs use the disk as well.
+/// On a nearly full disk, the free space is measured again whenever requests have asked for this many bytes since the last
+/// measurement. An old measurement can be wrong, because other programs also use the disk.
 const DISK_PROBE_EVERY_BYTES: u64 = 256 * 1024;
 
-/// How long a task waits for a measurement of the free space, before it continues with the previous result. A working network
-/// file system answers sooner.
+/// How long a task waits for a measurement of the free space before it continues with the previous result. Even a network file
+/// system answers within this time if it is healthy.
 pub(crate) const DISK_PROBE_WAIT_MS: u64 = 200;
 
 const _: () = assert!(DISK_RESERVE_DEFAULT_MIN_BYTES < DISK_RESERVE_DEFAULT_MAX_BYTES);
@@ -85,10 +88,10 @@ pub enum Growth {
 /// There is too little disk space for a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NoSpace {
-    /// The free space, minus what admitted changes may still take.
+    /// The measured free space, minus the space that already accepted changes may still take.
     pub free_bytes: u64,
-    /// The space that this change must leave free. That is the whole reserve for a change that adds data. For any other change,
-    /// it is only the part that is kept for votes, checkpoints and a restart.
+    /// The space that this change must leave free. For a change that adds data, that is the disk's whole reserve. For any other
+    /// change, it is only the part of the reserve that is kept for votes, checkpoints and a restart.
     pub kept_bytes: u64,
     /// The most space that the change may take.
     pub needed_bytes: u64,
@@ -106,11 +109,12 @@ impl NoSpace {
 /// How full the disk is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fullness {
-    /// There is disk space for data.
+    /// There is enough free space, and writes that add data are accepted.
     Ok,
     /// The free space has fallen below the reserve, so writes that add data are refused.
     Reserve,
-    /// Only the last part of the reserve is free, so deletes and a leader's entries are refused too.
+    /// The free space has fallen into the final part of the reserve, which is kept for votes, checkpoints and a restart. Deletes
+    /// and a leader's entries are now refused, as well as writes that add data.
     LastReserve,
 }
 
@@ -121,27 +125,29 @@ pub struct Measurement {
     pub fullness: Fullness,
     /// The free space that the file system reported.
     pub free_bytes: u64,
-    /// The size of the reserve.
+    /// The size of the reserve: the free space below which writes that add data are refused.
     pub reserve_bytes: u64,
 }
 
-/// Accounts for the disk space of one data directory. If no file system is monitored, every change fits.
+/// Tracks the free disk space of one data directory, and decides whether a change fits. If no file system is monitored, every
+/// change fits.
 #[derive(derive_more::Debug)]
 #[debug("Space({:?})", self.last_measurement())]
 pub struct Space(Option<Watched>);
 
 struct Watched {
     probe: Probe,
-    /// The configured reserve. If it is `None`, the reserve is proportional to the disk's size.
+    /// The configured reserve: the free space below which writes that add data are refused. If it is `None`, a default that
+    /// depends on the disk's size is used.
     reserve_bytes: Option<u64>,
-    /// Counts the state's checkpoints.
+    /// Supplies the count of the state's checkpoints. When that count grows, the estimates in `State::unsaved` can be dropped.
     watermarks: Arc<Watermarks>,
     state: Mutex<State>,
     /// Whether the last measurement failed, so that repeated failures are logged only once. The mutex is held during each
     /// measurement, so that an older result never replaces a newer one.
     probe_failed: Mutex<bool>,
-    /// The lock that a blocking thread holds while it measures the free space for an async task. A hanging disk thus blocks only
-    /// one such thread.
+    /// Held by the blocking thread that measures the free space for an async task. Other tasks wait for this lock before they
+    /// start a thread, so a hanging disk blocks only one thread.
     refreshing: Arc<tokio::sync::Mutex<()>>,
     /// Notified when the refusal of writes begins or ends.
     refusal_changed: Notify,
@@ -152,9 +158,9 @@ struct State {
     capacity: Capacity,
     /// The most space that the admitted changes in flight may take.
     in_flight_bytes: u64,
-    /// Upper estimates of the disk space for changes that have finished, but that may not be in a checkpoint yet. The first
-    /// element is for changes since a measurement last noticed a new checkpoint. The second is for earlier changes, which that
-    /// checkpoint may have missed because they finished after it began.
+    /// Upper estimates of the disk space for changes that have finished, but may not be checkpointed yet. A change is added to
+    /// element 0. When a measurement notices a new checkpoint, element 0 moves to element 1, and the old element 1 is dropped.
+    /// An estimate thus lasts for two checkpoints, because the first may have begun before the change finished.
     unsaved: [u64; 2],
     /// The number of checkpoints at the last measurement.
     checkpoints: u64,
@@ -162,8 +168,8 @@ struct State {
     requested_since_probe: u64,
     /// Whether writes that add data are refused.
     refusing: bool,
-    /// Whether a temporary file has taken space on a nearly full disk. If so, writes are accepted again as soon as the reserve
-    /// is free, without the usual margin above it.
+    /// Whether a temporary file has taken space on a nearly full disk. If that causes writes to be refused, they are accepted
+    /// again as soon as the free space reaches the reserve. The usual margin above the reserve is not required.
     is_use_temporary: bool,
 }
 
@@ -238,7 +244,8 @@ impl Space {
         }
     }
 
-    /// Counts `needed_bytes` for a leader's entries as used until a checkpoint covers them. Returns false if they do not fit.
+    /// Claims `needed_bytes` of disk space for log entries from the leader. The bytes count as used until a checkpoint has
+    /// written the entries' changes. Returns false, and claims nothing, if they do not fit.
     pub fn take_entries(&self, needed_bytes: u64) -> bool {
         let Some(watched) = &self.0 else { return true };
         let mut state = watched.lock();
@@ -259,7 +266,7 @@ impl Space {
         })
     }
 
-    /// Waits until the refusal of writes begins or ends.
+    /// Waits until the node starts or stops refusing writes for lack of disk space.
     pub async fn refusal_changed(&self) {
         match &self.0 {
             Some(watched) => watched.refusal_changed.notified().await,
@@ -273,7 +280,8 @@ impl Space {
         Some(watched.last_measurement(&watched.lock()))
     }
 
-    /// The free space beyond the reserve, as of the last measurement.
+    /// The free space above the reserve, as of the last measurement. That is how much can be used before writes that add data
+    /// are refused. It is `u64::MAX` if the space is unlimited.
     pub(crate) fn spare_bytes(&self) -> u64 {
         self.last_measurement().map_or(u64::MAX, |found| found.free_bytes.saturating_sub(found.reserve_bytes))
     }
@@ -283,9 +291,11 @@ impl Space {
         self.0.as_ref().is_none_or(|watched| watched.fits_any_request(&watched.lock()))
     }
 
-    /// Reserves `needed_bytes` for a change. They count as used until the guard is dropped and a checkpoint has covered the change.
+    /// Reserves `needed_bytes` of disk space for a change. The bytes count as used until the returned guard is dropped and a
+    /// later checkpoint has written the change.
     ///
     /// # Errors
+    ///
     /// [`NoSpace`].
     pub fn reserve(self: &Arc<Self>, growth: Growth, needed_bytes: u64) -> Result<ReservedSpace, NoSpace> {
         if let Some(watched) = &self.0 {
@@ -303,17 +313,19 @@ impl Space {
         watched.fits(&watched.lock(), Growth::Frees, needed_bytes)
     }
 
-    /// Measures the free space, and checks that `needed_bytes` fit without using the last reserve. It blocks.
+    /// Measures the free space, and checks that `needed_bytes` fit without using the space that is reserved for votes,
+    /// checkpoints and a restart. The call blocks.
     ///
     /// # Errors
-    /// [`NoSpace`], with what is free and what is kept.
+    ///
+    /// [`NoSpace`], with the free and the reserved bytes.
     pub fn fits_now(&self, needed_bytes: u64) -> Result<(), NoSpace> {
         self.measure();
         self.fits(needed_bytes)
     }
 
-    /// Measures the free space, and returns whether writes that add data would still be accepted after `needed_bytes` are used.
-    /// It blocks.
+    /// Measures the free space, and returns whether `needed_bytes` can be used without causing writes to be refused. The whole
+    /// reserve must remain free, plus the margin that is needed to accept writes again. The call blocks.
     pub(crate) fn fits_beside_writes(&self, needed_bytes: u64) -> bool {
         let Some(watched) = &self.0 else { return true };
         watched.measure();
@@ -321,14 +333,16 @@ impl Space {
         state.free() >= watched.recovered_mark(&state).saturating_add(needed_bytes)
     }
 
-    /// Calls [`Self::note_temporary_use`] and then [`Self::fits_now`], before a write to a temporary file.
+    /// Checks that a write of `needed_bytes` to a temporary file fits onto the disk. It calls [`Self::note_temporary_use`], and
+    /// then [`Self::fits_now`].
     pub(crate) fn admit_temporary(&self, needed_bytes: u64) -> Result<(), NoSpace> {
         self.note_temporary_use();
         self.fits_now(needed_bytes)
     }
 
-    /// Records that a temporary file takes space. If that causes writes to be refused, they are accepted
-    /// again as soon as the reserve is free, without the usual margin.
+    /// Records that a temporary file is taking space, if the disk is nearly full. Should that file cause writes to be refused,
+    /// they are accepted again as soon as the free space reaches the reserve. The usual margin above the reserve is not
+    /// required.
     pub(crate) fn note_temporary_use(&self) {
         let Some(watched) = &self.0 else { return };
         let mut state = watched.lock();
@@ -359,8 +373,9 @@ impl Watched {
 
     fn measure(&self) {
         let mut probe_failed = self.probe_failed.lock().expect("no code panics while it holds this lock");
-        // The checkpoint count and the estimate of unsaved changes are read before the free space. Otherwise a change's estimate
-        // could be dropped although the measured free space does not reflect that change yet.
+        // Read the checkpoint count and the estimate for unsaved changes before querying the free space. In the other order, a
+        // checkpoint could finish after the query. Its changes' estimate would then be dropped, although the measured free space
+        // does not reflect them yet.
         let checkpoints = self.watermarks.checkpoints();
         let before = self.lock().unsaved[0];
         let asked = (self.probe)();
@@ -429,7 +444,8 @@ impl Watched {
         reserve.saturating_add(reserve / DISK_RECOVERED_DIVISOR)
     }
 
-    /// The bytes of the reserve, and of its last part, which only votes, checkpoints and a restart may use.
+    /// Returns two sizes in bytes. The first is the reserve, the free space below which writes that add data are refused. The
+    /// second is the final part of that reserve, which only votes, checkpoints and a restart may use.
     fn reserves(&self, state: &State) -> (u64, u64) {
         let reserve = self.reserve_bytes.unwrap_or_else(|| default_reserve(state.capacity.total_bytes));
         (reserve, reserve / DISK_LAST_RESERVE_DIVISOR)
@@ -443,13 +459,14 @@ impl State {
     }
 }
 
-/// The reserve in proportion to the disk.
+/// The free space to keep in reserve if none is configured: a fixed fraction of the disk's size, clamped to a minimum and a maximum.
 fn default_reserve(total_bytes: u64) -> u64 {
     let least = DISK_RESERVE_DEFAULT_MIN_BYTES.min(total_bytes / 4);
     (total_bytes / DISK_RESERVE_DIVISOR).clamp(least, DISK_RESERVE_DEFAULT_MAX_BYTES)
 }
 
-/// Disk space that is reserved for a change in flight. Once this is dropped, it stays counted until a checkpoint covers the change.
+/// A guard for the disk space that is reserved for a change in flight. After the guard is dropped, the space still counts as
+/// used until a checkpoint has written the change.
 #[derive(Debug)]
 #[must_use = "the room is held only as long as this lives"]
 pub struct ReservedSpace {

@@ -21,12 +21,12 @@ use crate::mvcc::tables::Tables;
 /// The most changes that one call of `measure_history` reads, which takes a few milliseconds.
 const MEASURE_MAX_COUNT: usize = 1_000;
 
-/// One call of `measure_history` ends once it has read this many bytes, or found this many that a compaction would free. A limit
-/// on the history's size is therefore only enforced to this precision.
+/// One call of `measure_history` stops once it has read this many bytes, or has found this many bytes that a compaction would
+/// free. A size limit on the history is checked with those calls, so it is only accurate to about this many bytes.
 const MEASURE_MAX_BYTES: u64 = 1024 * 1024;
 
-/// Compacted history is deleted in steps, several of which can be applied as one batch. This is the most bytes of history that
-/// such a batch may read, because writes wait meanwhile.
+/// The most bytes of history that one batch of purge steps may read. Purging deletes compacted history in steps, and several
+/// steps can be applied as one batch. The batch is limited because writes wait while it runs.
 const PURGE_TOGETHER_MAX_BYTES: usize = 16 * 1024 * 1024;
 
 /// A position between two changes of the history.
@@ -46,10 +46,12 @@ impl HistoryCursor {
 }
 
 impl StateReader {
-    /// Reads some changes after `from`, at most up to a revision. Returns where it stopped, and the bytes that a
-    /// compaction of those changes would free.
+    /// Measures how many bytes compacting a part of the history would free. It reads a limited number of changes after `from`,
+    /// and none after the revision `up_to`. Returns the position where it stopped, and the bytes that compacting up to there
+    /// would free.
     ///
     /// # Errors
+    ///
     /// If the state cannot be read.
     pub async fn measure_history(
         &self,
@@ -59,9 +61,11 @@ impl StateReader {
         self.state.read_on_pool(ReadPriority::Last, move |tables, _| measure(tables, from, up_to)).await
     }
 
-    /// Continues a scan that adds up the sizes of a prefix's keys and of their history, and returns the scan after one step.
+    /// Runs one step of `scan`, and returns the updated scan. The scan adds up the sizes of the keys under a prefix, including
+    /// their old versions.
     ///
     /// # Errors
+    ///
     /// If the state cannot be read.
     pub async fn measure_sizes(&self, scan: SizeScan) -> Result<SizeScan, StateError> {
         self.state.read_on_pool(ReadPriority::Last, move |tables, _| scan.step(tables)).await
@@ -75,10 +79,12 @@ impl StateReader {
         self.state.read_on_pool(ReadPriority::Last, |tables, _| Ok(!has_small_unpurged(tables, 0)?)).await
     }
 
-    /// Whether deleting the remaining compacted history takes more than `steps` steps, and the rows of the next `steps` steps
-    /// are small enough to be deleted in one batch.
+    /// Whether it is worth running `steps` purge steps as one batch. A purge step deletes some compacted history. Two conditions
+    /// must hold: more than `steps` steps of work remain, and the rows of the next `steps` steps fit into
+    /// `PURGE_TOGETHER_MAX_BYTES`.
     ///
     /// # Errors
+    ///
     /// If the state cannot be read.
     pub async fn has_purge_backlog(&self, steps: usize) -> Result<bool, StateError> {
         let count = steps * COMPACT_STEP_MAX_RECORDS;
@@ -108,7 +114,7 @@ fn measure(
             freed_bytes += superseded.map_or(0, |row| ChangeId::KEY_BYTES + row.len()) as u64;
         }
         if changed.live.is_none() {
-            // A deletion has a row of its own, and a tombstone of about the same size.
+            // Compacting a deletion frees two rows: the change's own row, and the key's tombstone, which has about the same size.
             freed_bytes += 2 * (ChangeId::KEY_BYTES + sealed.len()) as u64;
         }
         if count == MEASURE_MAX_COUNT || read_bytes.max(freed_bytes) >= MEASURE_MAX_BYTES {
@@ -124,8 +130,8 @@ fn has_small_unpurged(tables: &Tables, count: usize) -> Result<bool, StateError>
     let compacted = Head::load(tables)?.revisions.compacted;
     let purged = head::load_purged(tables)?;
     let end = HistoryCursor::after(compacted).0;
-    // When compacted history is completely purged, the recorded position is just before the compacted revision, not after it.
-    // That revision's deletions are kept until the next compaction.
+    // A completed purge records its position just before the compacted revision, not after it. That is because the deletions of
+    // that revision are kept until the next compaction.
     let finished = HistoryCursor::after(Revision(compacted.0.saturating_sub(1))).0;
     if purged.is_some_and(|purged| purged == finished || purged >= end) {
         return Ok(false);

@@ -1,6 +1,7 @@
-//! A copy of the leader's users, roles and clients, which a lagging node uses before it has applied their changes from its own log.
+//! Lets a lagging node authorize requests with a copy of the leader's users, roles and clients.
 //!
-//! This copy is only in memory, and authorizes requests until the node's own state has caught up. Applying entries never reads it.
+//! The copy is only in memory, and is used until the node has applied the same changes from its own log. Code that applies log
+//! entries never reads the copy.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -14,12 +15,13 @@ use crate::mvcc::head::AuthMark;
 use crate::mvcc::table::Table;
 use crate::mvcc::tables::{TableWriter, Tables};
 
-/// All users, roles and clients of a committed state. It is sent, so it must stay stable.
+/// A copy of all users, roles and clients in a committed state. It is sent between nodes, so its encoding must stay stable.
 #[derive(Clone, Serialize, Deserialize, derive_more::Debug)]
 // `Debug` leaves out the rows, because they hold the secret that authenticates tokens, and the hashes of passwords.
 #[debug("AuthCopy({mark:?})")]
 pub struct AuthCopy {
-    /// The auth revision, and whether authentication is on. The rows are at least as new as this revision.
+    /// Whether authentication is on, and the auth revision, which counts the changes to users and roles. `rows` is at least as
+    /// new as that revision.
     mark: AuthMark,
     rows: Vec<(Bytes, Bytes)>,
 }
@@ -34,17 +36,18 @@ impl AuthCopy {
         Ok(Self { mark, rows })
     }
 
-    /// The length of its rows.
+    /// The total bytes of the copied rows, including their keys.
     pub fn bytes(&self) -> usize {
         self.rows.iter().map(|(key, sealed)| key.len() + sealed.len()).sum()
     }
 }
 
-/// The newest copy of the users, roles and clients that this node has received ahead of its own log.
+/// Holds the newest copy of the users, roles and clients that this node has received from the leader. The copy is used while it
+/// is newer than the node's own applied state.
 #[derive(Default)]
 pub(super) struct NewerAuth {
-    /// The auth revision of the copy. It is kept outside the lock, so that a node which does not lag takes no
-    /// lock.
+    /// The auth revision of `copy`. It is duplicated outside the mutex, so that a node that is up to date can see, without
+    /// locking, that it does not need the copy.
     revision: AtomicU64,
     copy: Mutex<Option<(AuthMark, Tables)>>,
 }
@@ -64,12 +67,13 @@ impl NewerAuth {
         Ok(())
     }
 
-    /// The copied users, roles and clients, if their auth revision is newer than that of the node's own state, `own`.
+    /// Returns the copied users, roles and clients if their auth revision is higher than `own`, the auth revision of this node's
+    /// applied state.
     pub(super) fn after(&self, own: AuthMark) -> Option<(AuthMark, Tables)> {
         if self.revision.load(Ordering::Acquire) > own.revision { self.lock().clone() } else { None }
     }
 
-    /// Ignores poisoning, because no code panics under this lock.
+    /// Locks `copy`. Poisoning is ignored, because no code panics under this lock.
     fn lock(&self) -> MutexGuard<'_, Option<(AuthMark, Tables)>> {
         self.copy.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -15,40 +15,43 @@ use crate::mvcc::encoding::ChangeId;
 use crate::mvcc::error::StateError;
 use crate::mvcc::listing::{Allowance, Listing, STEP_MAX_ROWS, Source};
 
-/// Bytes of keys and values that the first step returns. Most replies are smaller.
+/// The most bytes of keys and values that the first step of a query returns. Most replies are smaller, and so need only that one step.
 pub const FIRST_STEP_MAX_BYTES: usize = 64 * 1024;
 
 /// What a node reads from its own state to answer a client.
 #[derive(Clone, Debug)]
 pub enum Query {
-    /// A range with its exact count.
+    /// A range read that also counts all keys in the range, even those beyond its limit.
     Range(RangeRequest),
     /// One page of a range, for Aspen's own API as opposed to etcd's.
     Page(RangeRequest),
     /// A transaction that only reads.
     Txn(TxnRequest),
-    /// A write and its incomplete response. The keys that the response returns, such as previous values, were left out when the
-    /// write was applied, and this query reads them. This node must already have applied the write.
+    /// Completes the response to a write. Applying the write left out the keys that its response returns, such as previous
+    /// values, and this query reads them. It holds the write's request and its incomplete response. This node must already have
+    /// applied the write.
     Deferred(OneOf, Response),
 }
 
-/// A response after the first step of a query, with the listings that read the keys which did not fit into that step.
+/// A query's response as far as its first, short step could build it. For keys that did not fit into that step, it holds a
+/// `Listing`, a range read that the caller continues.
 #[derive(Debug)]
 pub struct PartialResponse {
     /// The newest revision of the state that was read.
     pub revision: Revision,
     pub response: Response,
-    /// The listings for the operations whose keys are missing, each with its index among [`operations`].
+    /// One unfinished range read for each operation whose keys `response` still lacks. The number is that operation's index in
+    /// the result of [`operations`].
     pub missing: Vec<(usize, Box<Listing>)>,
 }
 
 impl Query {
-    /// Whether the query reads a single key, which may be found in memory.
+    /// Whether the query is a range read of exactly one key. Such a read can often be answered from memory, without the disk.
     pub(crate) fn is_of_one_key(&self) -> bool {
         matches!(self, Self::Range(range) | Self::Page(range) if range.range_end.is_empty())
     }
 
-    /// Whether `response` has the kind that this query produces.
+    /// Whether `response` is the variant that this query produces, such as a range response for a range read.
     pub fn is_answered_by(&self, response: &Response) -> bool {
         match self {
             Self::Range(_) | Self::Page(_) => matches!(response, Response::ResponseRange(_)),
@@ -66,8 +69,8 @@ impl Query {
         }
     }
 
-    /// Builds as much of the response as fits into one short step. If `is_wanted` returns false, no task waits for the result
-    /// any more, and a transaction's comparisons over large ranges stop early.
+    /// Builds as much of the response as fits into one short step. `is_wanted` must return false once no task waits for the
+    /// result. A transaction's comparisons over large ranges then stop early.
     pub(crate) fn run(
         &self,
         source: &Source<'_>,
@@ -119,7 +122,7 @@ impl Query {
 struct FirstStep<'s> {
     source: &'s Source<'s>,
     allowance: Allowance,
-    /// The number of ranges, puts and deletes that were handled so far.
+    /// The number of ranges, puts and deletes handled so far. It is the index under which the next operation is added to `missing`.
     operations: usize,
     missing: Vec<(usize, Box<Listing>)>,
 }
@@ -132,8 +135,8 @@ impl FirstStep<'_> {
         Ok(response)
     }
 
-    /// Reads the keys of one operation into its response, if they all fit into this first step. Otherwise all of its keys are
-    /// left to later steps.
+    /// Reads one operation's keys into `response`, if they all fit into the step's remaining budget. Otherwise it returns none
+    /// of them, and adds a restarted listing to `missing`, for later steps to read.
     fn list(&mut self, mut listing: Listing, response: &mut Response) -> Result<(), StateError> {
         let mut kvs = Vec::new();
         listing.step(self.source, &mut self.allowance, &mut kvs)?;
@@ -166,8 +169,8 @@ impl FirstStep<'_> {
         Ok(Response::ResponseTxn(TxnResponse { header: None, succeeded, responses }))
     }
 
-    /// Reads the keys that were left out of a write's response, such as previous values, as each operation saw them. `changes` counts the
-    /// changes that the write's earlier operations made.
+    /// Reads the keys that were left out of a write's response, such as previous values. Each operation's keys are read as they
+    /// were when that operation ran. To locate that point, `changes` counts the changes made by the write's earlier operations.
     fn deferred(
         &mut self,
         request: &OneOf,
@@ -209,7 +212,8 @@ impl FirstStep<'_> {
     }
 }
 
-/// Puts all keys of a listing that is done into the response of its operation.
+/// Fills in one operation's `response` with `kvs`, all the keys that the finished `listing` has read. They become the result of
+/// a range read, or the previous values of a put or a delete.
 pub fn complete(response: &mut Response, mut kvs: Vec<KeyValue>, listing: &Listing) {
     match response {
         Response::ResponseRange(range) => {
@@ -221,7 +225,8 @@ pub fn complete(response: &mut Response, mut kvs: Vec<KeyValue>, listing: &Listi
     }
 }
 
-/// The responses of all ranges, puts and deletes in a response, in the order in which they ran.
+/// Flattens `response` into the responses of its ranges, puts and deletes, including those in nested transactions. They are
+/// returned in the order in which they ran.
 pub fn operations(response: &mut Response) -> Vec<&mut Response> {
     match response {
         Response::ResponseTxn(txn) => {
@@ -231,7 +236,8 @@ pub fn operations(response: &mut Response) -> Vec<&mut Response> {
     }
 }
 
-/// Whether the reply to a write leaves keys to be read with [`Query::Deferred`].
+/// Whether a write's response still lacks keys, such as previous values, that [`Query::Deferred`] must read. An operation that
+/// lacks them is marked by having its `header` set.
 pub fn has_deferred_keys(response: &Response) -> bool {
     match response {
         Response::ResponseRange(range) => range.header.is_some(),

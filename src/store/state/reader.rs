@@ -1,4 +1,4 @@
-//! Read access to the state, for everything but openraft.
+//! Read access to the replicated state, for all code other than openraft, which uses `StateMachine`.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -37,7 +37,7 @@ use crate::{apply, runtime};
 /// even a new file has about this much unused space.
 const RECLAIM_GAIN_MIN_BYTES: u64 = 1024 * 1024;
 
-/// Reads the state. Clones share the store, and keep it open.
+/// A handle for reading the replicated state. Clones share the same store, and keep it open.
 #[derive(Clone)]
 pub struct StateReader {
     pub(super) state: Arc<OpenStore>,
@@ -63,11 +63,12 @@ impl StateReader {
         self.state.read(request).map_err(|error| unreadable(&error))?
     }
 
-    /// Begins to answer a query from the newest applied state, in one short step. If not all keys fit into that step, it also
-    /// returns a view of the state from which [`Self::step`] reads the rest. The caller must set a timeout, because the disk may
-    /// hang.
+    /// Begins to answer a query from the newest applied state, in one short step. If some keys do not fit into that step, also
+    /// returns a `View` of the state. Pass that view to [`Self::step`] to read the remaining keys. The caller must set a
+    /// timeout, because the disk may hang.
     ///
     /// # Errors
+    ///
     /// Those of [`Self::read`].
     pub async fn find(
         &self,
@@ -76,12 +77,13 @@ impl StateReader {
         self.state.find(query).await.map_err(|error| unreadable(&error))?
     }
 
-    /// Reads the next keys of a listing, up to `max_bytes`, and passes them to `map` on a thread that may block. The caller must set a
-    /// timeout.
+    /// Continues the range read `listing`: reads up to `max_bytes` of its next keys from `view`, and passes them to `map` on a
+    /// thread that may block. Returns the listing and the result of `map`. The caller must set a timeout.
     ///
     /// # Errors
-    /// [`KvError::Storage`] if the state cannot be read, and [`KvError::RepliesFull`] if the listing's revision was compacted and there
-    /// was no memory to keep it readable.
+    ///
+    /// [`KvError::Storage`] if the state cannot be read. [`KvError::RepliesFull`] if the listing's revision was compacted, and
+    /// there was not enough memory to keep it readable.
     pub async fn step<T: Send + 'static>(
         &self,
         view: View,
@@ -123,10 +125,11 @@ impl StateReader {
         admissions::nodes(&self.state.admissions())
     }
 
-    /// The members that are to be removed, each with its successor if it has one, as of the newest applied state. It never
-    /// waits for the disk.
+    /// The members whose removal is pending, as of the newest applied state. Each maps to the member that succeeds it, if there
+    /// is one. The call never waits for the disk.
     ///
     /// # Errors
+    ///
     /// If a row is corrupt.
     pub fn departures(&self) -> Result<BTreeMap<NodeId, Option<NodeId>>, StateError> {
         admissions::departures(&self.state.admissions())
@@ -158,19 +161,23 @@ impl StateReader {
         Ok(former.into_iter().map(|(key, member)| (key, member.node_id)).collect())
     }
 
-    /// The record of the current or former member with this public key, as of the newest applied state. Below cluster version 4 only its
-    /// [`AutomaticRemoval`] is known. The call never waits for the disk.
+    /// The record of the current or former member with this public key, as of the newest applied state. Below cluster version 4,
+    /// no such records are stored, so the result is built from the machine's [`AutomaticRemoval`], if it has one. The call never
+    /// waits for the disk.
     ///
     /// # Errors
+    ///
     /// If a row is corrupt.
     pub fn machine(&self, key: &PublicKey) -> Result<Option<Machine>, StateError> {
         let tables = self.state.admissions();
         release::machine(&tables, &release::all(&tables, self.clock().now_ms())?, key)
     }
 
-    /// The leader's automatic removals of node IDs that were recorded below cluster version 4 and have not expired, the oldest first.
+    /// The unexpired records of node IDs that the leader has removed automatically, the oldest first. Such records are written
+    /// only below cluster version 4.
     ///
     /// # Errors
+    ///
     /// If a row is corrupt.
     pub fn releases(&self) -> Result<Vec<AutomaticRemoval>, StateError> {
         release::all(&self.state.admissions(), self.clock().now_ms())
@@ -184,9 +191,10 @@ impl StateReader {
         release::released_machines(&self.state.admissions(), self.clock().now_ms())
     }
 
-    /// Whether the newest applied state has a ticket with this secret, expired or not.
+    /// Whether the newest applied state has a join ticket whose secret has this hash. Expired tickets count too.
     ///
     /// # Errors
+    ///
     /// If the state cannot be read.
     pub fn knows_ticket(&self, hash: &SecretHash) -> Result<bool, StateError> {
         Ok(admissions::ticket(&self.state.admissions(), hash)?.is_some())
@@ -209,14 +217,15 @@ impl StateReader {
         admissions::open_secrets(&self.state.admissions(), now_ms)
     }
 
-    /// Users and roles, as of the newest applied state, or from another node's copy if that is newer.
+    /// The users and roles with which to authorize requests. They come from the newest applied state, unless a newer copy from
+    /// another node was adopted with `adopt_auth`.
     pub fn auth(&self) -> AuthView {
         let newer = self.newer_auth.after(self.summary().auth());
         AuthView::of(newer.map_or_else(|| self.state.admissions(), |(_, tables)| tables))
     }
 
-    /// Whether authentication is on, and how often users and roles were changed, as of the state that
-    /// [`Self::auth`] reads.
+    /// Whether authentication is on, and the auth revision, which counts the changes to users and roles. Both describe the same
+    /// data that [`Self::auth`] returns.
     pub fn auth_mark(&self) -> AuthMark {
         let own = self.summary().auth();
         self.newer_auth.after(own).map_or(own, |(mark, _)| mark)
@@ -232,9 +241,11 @@ impl StateReader {
         (mark.revision > revision).then(|| AuthCopy::of(mark, &self.state.admissions())).transpose()
     }
 
-    /// Uses another node's users, roles and clients until this node has applied them itself.
+    /// Makes this node authorize requests with `copy`, another node's users, roles and clients, until its own applied state is
+    /// at least as new.
     ///
     /// # Errors
+    ///
     /// If a row is corrupt.
     pub fn adopt_auth(&self, copy: AuthCopy) -> Result<(), StateError> {
         self.newer_auth.adopt(copy)
@@ -246,7 +257,7 @@ impl StateReader {
         &self.awaited
     }
 
-    /// The time that leases have left, if this node leads.
+    /// The timers that track each lease's remaining time. They are meaningful only while this node is the leader.
     pub fn leases(&self) -> &LeaseClock {
         self.state.leases()
     }
@@ -262,10 +273,11 @@ impl StateReader {
         keys.await
     }
 
-    /// The total bytes of the keys in `ranges`, plus a fixed overhead for each key. Counting stops once it reaches the most keys
-    /// or bytes that one write may delete. The caller must set a timeout.
+    /// The total bytes of the keys in `ranges`, without their values, plus a fixed overhead for each key. Counting stops at the
+    /// limits on how many keys and bytes one write may delete. The caller must set a timeout.
     ///
     /// # Errors
+    ///
     /// If the state cannot be read.
     pub async fn key_bytes(&self, ranges: Vec<KeyRange>) -> Result<usize, StateError> {
         let bytes = self.state.read_on_pool(ReadPriority::Last, move |tables, is_wanted| {
@@ -318,17 +330,19 @@ impl StateReader {
             .await
     }
 
-    /// The newest records of the audit log, the oldest of them first. It blocks.
+    /// The newest `count` records of the audit log, in chronological order. The call blocks.
     ///
     /// # Errors
+    ///
     /// If the state cannot be read.
     pub fn audit(&self, count: usize) -> Result<Vec<AuditRecord>, StateError> {
         self.state.read_tables(|tables| audit::newest(tables, count))
     }
 
-    /// The time of the newest audit record of an action, among those whose time is in `times_ms`.
+    /// Finds the newest audit record for `action` whose time is within `times_ms`, and returns that time.
     ///
     /// # Errors
+    ///
     /// If the state cannot be read.
     pub async fn last_audited_ms(
         &self,
@@ -349,10 +363,11 @@ impl StateReader {
         read.await
     }
 
-    /// The state's leases, users, roles and clients, with their checksum. If that checksum equals `known`, only the checksum is
-    /// returned. The caller must set a timeout.
+    /// Returns the state's leases, users, roles and clients for a backup, with a checksum over them. If that checksum equals
+    /// `known`, the caller already has the data, so only the checksum is returned. The caller must set a timeout.
     ///
     /// # Errors
+    ///
     /// If the state cannot be read.
     pub async fn catalog(&self, known: Option<u32>) -> Result<CatalogForm, StateError> {
         self.state
@@ -367,7 +382,7 @@ impl StateReader {
         WatchStream::new(self.watched.clone())
     }
 
-    /// Whether some watch is waiting for memory, because the unsent events of other watches hold the memory for events.
+    /// Whether any watch is waiting for memory to buffer its events, because other watches' unsent events have used up that memory.
     pub fn is_short_of_event_memory(&self) -> bool {
         self.watched.reservations.has_waiter()
     }
@@ -402,7 +417,7 @@ impl StateReader {
         self.summary().applied_index()
     }
 
-    /// Waits until a log index is applied.
+    /// Waits until this node has applied the log entry at `index`.
     pub async fn applied(&self, index: u64) {
         self.summary().applied(index).await;
     }
@@ -435,7 +450,7 @@ impl StateReader {
         let state = self.state.clone();
         let space = self.space.clone();
         let (write, pieces) = runtime::blocking(move || state.begin_backup(space, plan)).await??;
-        // The task is not awaited, because its result reaches the reader through the stream.
+        // The task is not awaited, because its result, including any error, reaches the caller through the returned stream.
         tokio::spawn(runtime::blocking(write));
         Ok(pieces)
     }
@@ -448,9 +463,10 @@ impl StateReader {
         self.state.measure_backup(plan)
     }
 
-    /// Refuses a revision that the newest applied state cannot read.
+    /// Checks that `revision` can be read from the newest applied state: it must be neither compacted nor in the future.
     ///
     /// # Errors
+    ///
     /// [`KvError::Compacted`] and [`KvError::FutureRevision`].
     pub fn ensure_readable(&self, revision: Revision) -> Result<(), KvError> {
         Revisions { current: self.revision(), compacted: self.compacted_revision() }.ensure_readable(revision)
@@ -476,7 +492,7 @@ impl StateReader {
         self.state.measure_export(export)
     }
 
-    /// Free disk space beyond the reserve, as it was a moment ago.
+    /// How much disk space can still be used before writes that add data are refused, as of the last measurement.
     pub fn spare_disk_bytes(&self) -> u64 {
         self.space.spare_bytes()
     }
@@ -490,11 +506,12 @@ impl StateReader {
         self.state.checkpoint()
     }
 
-    /// Defragments the state: copies it into a new file without free pages, which replaces the old file. The
-    /// call blocks, but reads and writes continue.
+    /// Defragments the state: copies it into a new file without free pages, which replaces the old file. The call blocks until
+    /// that is done, but reads and writes continue meanwhile.
     ///
     /// # Errors
-    /// [`DefragError`], which describes when the old file stays in use.
+    ///
+    /// [`DefragError`]. Its documentation says after which errors the node continues with the old file.
     pub fn defragment(&self) -> Result<Option<Defragmented>, DefragError> {
         self.state.defragment_within(&self.space, 0)
     }

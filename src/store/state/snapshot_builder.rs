@@ -29,11 +29,11 @@ use crate::types::{SnapshotMeta, TypeConfig};
 /// Pause between two checks whether there is disk space again for a snapshot that did not fit onto the disk.
 pub(super) const SNAPSHOT_ROOM_CHECK_INTERVAL_MS: u64 = 5_000;
 
-/// The disk space to allow for applied changes that are not checkpointed yet. It is three times their maximum size: twice for
-/// the state's file, and once for the snapshot.
+/// The extra disk space that a snapshot may need for applied changes that are not checkpointed yet. It is three times their
+/// maximum size. They can take twice their size in the state's file, and their size once more in the snapshot.
 const UNSAVED_ROOM_BYTES: u64 = 3 * UNSAVED_MAX_BYTES as u64;
 
-/// Builds a snapshot of the state as of the start of the build. Entries are applied meanwhile.
+/// Builds a snapshot of the state as it is when the build starts. The state machine continues to apply entries during the build.
 pub struct SnapshotBuilder {
     state: Arc<OpenStore>,
     space: Arc<Space>,
@@ -45,7 +45,8 @@ pub struct SnapshotBuilder {
 pub(super) enum SnapshotKind {
     File,
     Checkpoint,
-    /// Answers with the checkpoint that is already on disk, so nothing has to be written. That checkpoint includes all purged entries.
+    /// The checkpoint that is already on disk serves as Raft's snapshot, so nothing has to be written. That checkpoint includes
+    /// all purged log entries.
     LastCheckpoint,
 }
 
@@ -97,10 +98,12 @@ pub(super) async fn write_if_missing(state: &Arc<OpenStore>, space: &Arc<Space>)
     on_saved_log(state, move |state| state.ensure_snapshot(|| fits_on_disk(state, &space))).await
 }
 
-/// Chooses whether a snapshot file or only a checkpoint is written before the log is purged.
+/// Chooses what to write before Raft purges the log. A cluster with fewer than three voters gets a snapshot file, from which
+/// `repair` can rebuild the state. Any other cluster gets only a checkpoint.
 ///
 /// # Errors
-/// If a snapshot would not fit onto the disk.
+///
+/// If a snapshot file would not fit onto the disk, even if only a checkpoint would be written.
 pub(super) async fn form_for_purge(state: &Arc<OpenStore>, space: &Arc<Space>) -> io::Result<SnapshotKind> {
     let state = state.clone();
     let space = space.clone();
@@ -134,7 +137,7 @@ async fn on_saved_log<T: Send + 'static>(
     }
 }
 
-/// Whether a snapshot fits onto the disk.
+/// Checks that a snapshot file would fit onto the disk. If not, fails with an error of the kind `StorageFull`.
 pub(super) async fn fits(state: &Arc<OpenStore>, space: &Arc<Space>) -> io::Result<()> {
     let state = state.clone();
     let space = space.clone();
@@ -142,8 +145,8 @@ pub(super) async fn fits(state: &Arc<OpenStore>, space: &Arc<Space>) -> io::Resu
 }
 
 fn fits_on_disk(state: &OpenStore, space: &Space) -> io::Result<()> {
-    // A checkpoint makes the size estimate more exact, but Raft applies no entries while it waits for this function. So skip the
-    // checkpoint if the disk has ample space.
+    // First try a generous size estimate, which needs no checkpoint. A checkpoint would make the estimate more exact, but it
+    // takes time, and Raft applies no entries while it waits for this function.
     if space.fits_now(state.file_bytes()? + UNSAVED_ROOM_BYTES).is_ok() {
         return Ok(());
     }

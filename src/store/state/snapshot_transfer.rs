@@ -13,10 +13,11 @@ use crate::files::format::blocks::BlockError;
 use crate::runtime;
 
 impl StateReader {
-    /// Verifies every byte of a finished snapshot of this state. If that fails, it tries to write a new snapshot, and returns the error
-    /// whether or not that worked.
+    /// Verifies every byte of one of this node's finished snapshots. If the verification fails, tries to write a new snapshot to
+    /// replace it. The verification error is returned even if the replacement succeeds.
     ///
     /// # Errors
+    ///
     /// [`SnapshotError`], if the snapshot is corrupt or cannot be read.
     pub async fn check_snapshot(&self, snapshot: &Snapshot) -> Result<(), SnapshotError> {
         let Err(problem) = snapshot.snapshot.verify(&snapshot.meta).await else { return Ok(()) };
@@ -30,7 +31,7 @@ impl StateReader {
         .map_err(BlockError::Io)?
     }
 
-    /// Whether no newer snapshot has replaced this one.
+    /// Whether `snapshot` is still this node's current snapshot, rather than replaced by a newer one.
     pub fn is_current_snapshot(&self, snapshot: &SnapshotData) -> bool {
         self.state.snapshots().is_current(snapshot)
     }
@@ -40,8 +41,8 @@ impl StateReader {
         self.state.snapshots().receiving()
     }
 
-    /// The length of the current snapshot file. Returns `None` before the first snapshot, and after a checkpoint has taken the
-    /// place of the file as Raft's snapshot.
+    /// The length of the current snapshot file, or `None` if there is none. There is none before the first snapshot, or while a
+    /// checkpoint serves as Raft's snapshot instead of a file.
     pub fn snapshot_bytes(&self) -> Option<u64> {
         self.state.snapshots().current().map(|(_, data)| data.len())
     }
@@ -62,14 +63,14 @@ impl StateReader {
         snapshot_builder::fits(&self.state, &self.space).await
     }
 
-    /// Waits until the writing of a snapshot has begun. The snapshot can then be sent, even though it is unfinished. The caller
-    /// must set a timeout.
+    /// Waits until this node has started to write a snapshot file. Sending can then begin, although the file is unfinished. The
+    /// caller must set a timeout.
     pub async fn snapshot_begun(&self) {
         self.state.snapshots().until_growing().await;
     }
 
-    /// Streams a snapshot from `offset` on, with pauses that let this node's log sync. The pauses also
-    /// throttle the receiver, which may share this node's disk.
+    /// Streams a snapshot from `offset` on. It pauses from time to time, so that reading the snapshot does not delay the syncs
+    /// of this node's log. The pauses also throttle the receiver, which may share this node's disk.
     pub fn throttled_chunks(
         &self,
         snapshot: SnapshotData,
@@ -86,7 +87,7 @@ impl StateReader {
         throttled.boxed()
     }
 
-    /// Begins to prepare the installation of a snapshot that is arriving.
+    /// Returns a `Preparation`, which verifies an arriving snapshot and builds its database as the caller calls `step`.
     pub fn prepare_install(&self, incoming: &IncomingSnapshot) -> Preparation {
         Preparation::new(self.state.clone(), incoming)
     }

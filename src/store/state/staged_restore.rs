@@ -1,4 +1,4 @@
-//! Reads how far the restore in progress has come.
+//! Reads the progress of an unfinished restore or import.
 
 use aspen_model::RestoreId;
 

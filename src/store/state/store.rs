@@ -72,15 +72,16 @@ use crate::{StorageError, StorageOptions};
 /// hangs.
 pub(crate) const READ_THREADS_MAX_COUNT: usize = 16;
 
-/// The most entries that are applied directly in an async task. Applying them takes less than a millisecond.
+/// The most log entries in a batch that is applied directly in an async task, rather than on a blocking thread. Applying that
+/// many takes less than a millisecond.
 const IN_TASK_MAX_ENTRIES: usize = 256;
 
-/// Pause between two checks whether the state's file is far larger than its content.
+/// The interval between checks for whether the state's file needs defragmenting, because it is far larger than its content.
 const DEFRAG_CHECK_INTERVAL_MS: u64 = 10 * 60 * 1_000;
 
-/// Largest state file that is checked completely when it is opened. A disk reads about 100 MB of scattered
-/// pages in a second, and a start must not take many seconds. A larger file is opened at its last commit,
-/// and checked while the node runs.
+/// The largest state file that is verified completely when it is opened. A disk reads about 100 MB of scattered pages per
+/// second, and a node's start must not take many seconds. A larger file is opened at its last commit without that check, and is
+/// verified while the node runs.
 const STATE_CHECK_AT_OPEN_MAX_BYTES: u64 = 256 * 1024 * 1024;
 
 /// The name of the state's file in a data directory. Must stay stable.
@@ -113,7 +114,7 @@ pub fn open_on(
     OpenStore::open(disk, dir, options, watermarks, STATE_CHECK_AT_OPEN_MAX_BYTES).map(StateMachine::new)
 }
 
-/// An empty state on a simulated disk, which is dropped with the state.
+/// Creates a state machine with an empty state on a simulated, in-memory disk. The data is lost when the state machine is dropped.
 #[cfg(any(test, feature = "simulated-disk"))]
 pub fn in_memory(watermarks: Arc<Watermarks>) -> StateMachine {
     let dir = Path::new("/node");
@@ -121,7 +122,7 @@ pub fn in_memory(watermarks: Arc<Watermarks>) -> StateMachine {
     open_on(disk.mount(), dir, StorageOptions::default(), watermarks).expect("the disk is empty and works")
 }
 
-/// Opens a state without verifying the whole file first, as happens with a large state.
+/// Opens a state of any size the way a large state is opened: without verifying the whole file first.
 #[cfg(test)]
 pub(crate) fn open_unchecked(
     dir: &Path,
@@ -142,7 +143,7 @@ pub(crate) struct OpenStore {
     reads: Reads,
 }
 
-/// The tables, their file and their snapshots.
+/// Stores the replicated state: its tables in memory, its database file, and its snapshot files.
 pub(crate) struct Store {
     disk: Arc<dyn Disk>,
     path: PathBuf,
@@ -159,28 +160,30 @@ pub(crate) struct Store {
     admissions: RwLock<(Tables, OnceLock<ClusterVersion>)>,
     sizes: Arc<Sizes>,
     space: RwLock<Arc<Space>>,
-    /// Starts a checkpoint early when many changes are only in memory.
+    /// Wakes the checkpoint thread before its interval ends, for example when many changes are only in memory.
     trigger: Arc<Trigger>,
     /// The state's open database file. Installing a snapshot or defragmenting replaces it.
     handle: RwLock<Arc<Handle>>,
-    /// The tables that readers see, as of the last applied batch. The `OnceLock` caches their range of readable revisions after
-    /// its first use.
+    /// The tables that readers see, as of the last applied batch of log entries. The `OnceLock` caches the tables' current and
+    /// compacted revisions, once a reader has loaded them.
     tables: RwLock<(Tables, OnceLock<Revisions>)>,
     views: Views,
-    /// Held while the readers' views are switched to the newest tables, so that a concurrent switch cannot set a view back to
-    /// older tables. Taken after `checkpointer` and before `writer`.
+    /// Held while readers' views are switched to the newest tables. Without it, a concurrent switch could set a view back to
+    /// older tables. Lock order: after `checkpointer`, before `writer`.
     moving_views: Mutex<()>,
     censuses: Censuses,
-    /// Held while entries are applied. The tables and the summary that readers see change only under this lock.
+    /// The writer of the tables, which is locked while log entries are applied. `tables` and `summary`, which readers see,
+    /// change only under this lock.
     writer: Mutex<TableWriter>,
-    /// Held while the file is written or replaced; taken before `writer`.
+    /// Held while the state's file is written or replaced. Lock order: before `writer`.
     checkpointer: Mutex<Checkpointer>,
-    /// Held while a snapshot file is written, and while a checkpoint is made Raft's snapshot in place of a file. Taken before
-    /// `checkpointer`.
+    /// Held while Raft's snapshot is created, whether by writing a snapshot file or by letting a checkpoint serve as the
+    /// snapshot. Lock order: before `checkpointer`.
     snapshotting: Mutex<()>,
-    /// The database that is being built from a snapshot. Held while its file is changed or renamed; taken before `checkpointer`.
+    /// The database that is being built from a peer's snapshot, if any. The lock is held while that database's file is changed
+    /// or renamed. Lock order: before `checkpointer`.
     installing: Mutex<Option<NewDatabase>>,
-    /// Held while the state is copied into a smaller file.
+    /// Held during a defragmentation, so that only one runs at a time.
     shrinking: Mutex<()>,
     defrag_check: Mutex<defrag::LastCheck>,
     /// Set when the store is about to be closed.
@@ -307,8 +310,9 @@ impl Store {
         Throttle::begin(self.watermarks.clone(), self.sizes.clone()).within(self.space().spare_bytes())
     }
 
-    /// Creates the throttle for background work that copies the state. A throttle limits its pauses by the disk space into which
-    /// the state may grow meanwhile. This one subtracts the copy's size from that space.
+    /// Like `throttle`, but for background work that writes a copy of the state. A throttle stops pausing the work before the
+    /// growing state uses too much of the spare disk space. The copy needs some of that space too, so its size is subtracted
+    /// first.
     fn throttle_of_copy(&self) -> Throttle {
         self.throttle().within(self.space().spare_bytes().saturating_sub(self.last_file_bytes()))
     }
@@ -341,14 +345,14 @@ impl Store {
         self.with_alarm(|| read(&self.tables()))
     }
 
-    /// Opens a view of the newest state, in which the revisions from `oldest` on stay readable even if they are compacted. That
-    /// protection lasts for `lifetime`, and only while there is enough memory for it.
+    /// Opens a view of the newest state. In this view, the revisions from `oldest` on stay readable even if the store compacts
+    /// them. That guarantee ends after `lifetime`, or earlier if there is not enough memory to keep the old tables.
     pub(crate) fn view(&self, oldest: Revision, lifetime: Duration) -> View {
         self.views.open(self.tables(), oldest, Some(tokio::time::Instant::now() + lifetime))
     }
 
-    /// The memory that views may use to keep old tables alive. Views share one limit with the changes since the last checkpoint,
-    /// and get what those changes do not use.
+    /// The memory that readers' views may use to keep old tables alive. It is the memory limit for changes, minus the memory of
+    /// the changes that are not checkpointed yet.
     fn room_for_views(&self, writer: &TableWriter) -> usize {
         self.options.changes_max_bytes().saturating_sub(writer.unsaved_bytes())
     }
@@ -367,10 +371,12 @@ impl Store {
         self.sizes.applied_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
-    /// Applies a prefix of `entries`, at least one entry, and returns the results. It may block on the disk.
+    /// Applies log entries from the start of `entries`, at least one but possibly not all. Returns one result for each applied
+    /// entry. The call may block on the disk.
     pub(crate) fn apply(&self, entries: &[BatchEntry]) -> Result<Vec<Applied>, StateError> {
         self.with_alarm(|| {
-            // Without this wait, changes would fill the memory while the disk is slow.
+            // Wait for a checkpoint if too many changes are only in memory. Otherwise they would fill the memory while the disk
+            // is slow.
             self.make_room()?;
             let mut writer = self.writer();
             let unsaved_bytes = writer.unsaved_bytes();
@@ -382,11 +388,11 @@ impl Store {
         })
     }
 
-    /// Finishes an applied batch: updates the in-memory copy of the access data (`admissions`) and the lease timers, and makes
-    /// the batch visible to readers.
+    /// Finishes an applied batch of log entries, and makes it visible to readers. It first updates the lease timers and
+    /// `admissions`, the in-memory copy of the nodes, join tickets, users and roles.
     ///
-    /// If an update fails, the whole batch fails. Otherwise a checkpoint would write entries beyond the applied index that
-    /// readers see.
+    /// If either update fails, the whole batch is marked as failed, which stops checkpoints. Otherwise a checkpoint would write
+    /// entries beyond the applied index that readers see.
     fn finish_batch(
         &self,
         writer: &mut TableWriter,
@@ -403,7 +409,9 @@ impl Store {
         Ok(applied.results)
     }
 
-    /// Applies as many of the entries as it can without waiting for the disk or for another thread.
+    /// Applies log entries from the start of `entries` without blocking, so that an async task can call it. Returns one result
+    /// for each applied entry. It applies none if that would take long, or would have to wait for the disk or for another
+    /// thread.
     pub(crate) fn apply_in_task(&self, entries: &[BatchEntry]) -> Result<Vec<Applied>, StateError> {
         let Ok(mut writer) = self.writer.try_lock() else { return Ok(Vec::new()) };
         let is_long = entries.len() > IN_TASK_MAX_ENTRIES
@@ -431,7 +439,7 @@ impl Store {
         self.admissions.read().unwrap_or_else(PoisonError::into_inner).0.clone()
     }
 
-    /// The cluster's version in [`Self::admissions`].
+    /// The cluster version, read from the in-memory copy in [`Self::admissions`] and then cached.
     pub(crate) fn cluster_version(&self) -> Result<ClusterVersion, StateError> {
         let (tables, known) = &*self.admissions.read().unwrap_or_else(PoisonError::into_inner);
         match known.get() {
@@ -466,7 +474,8 @@ impl Store {
         self.handle().has_discarded().unwrap()
     }
 
-    /// Takes the current tables, and returns a function that later reads all keys from them.
+    /// Captures a view of the tables as they are now. Returns a function that reads the range of all keys from that view when
+    /// the test calls it later.
     #[cfg(test)]
     pub(crate) fn begin_read_for_test(&self) -> impl FnOnce() -> (Revision, RangeResponse) + use<> {
         let tables = self.tables();
@@ -486,8 +495,8 @@ impl Store {
         catch_panic(work).map_err(|error| self.raise_alarm_for(error))
     }
 
-    /// Like [`Self::with_alarm`], for work that also uses other files. Errors of those files do not raise the
-    /// alarm.
+    /// Like [`Self::with_alarm`], but for work that also does I/O on other files, such as a backup. Only errors of the state
+    /// itself raise the alarm that makes the node exit.
     fn with_alarm_io<T>(&self, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         catch_panic(work).map_err(|error| match error.downcast::<StateError>() {
             Ok(error) => self.raise_alarm_for(error).into(),
@@ -495,8 +504,8 @@ impl Store {
         })
     }
 
-    /// Raises the alarm if `error` means corruption or a disk failure. Returns the error with its underlying
-    /// cause.
+    /// Raises the alarm that makes the node exit, if `error` means corruption or a disk failure. Returns the error, with the
+    /// underlying cause that the state's file has recorded, if any.
     fn raise_alarm_for(&self, error: StateError) -> StateError {
         let error = error.with_cause(&self.handle().file);
         if let Some(damage) = error.damage_in(&self.path) {
@@ -527,7 +536,8 @@ impl Store {
         Ok((tables, revisions))
     }
 
-    /// Locks the table writer. Poisoning is ignored, because a panic under this lock raises the alarm, which stops the node.
+    /// Locks the table writer. Poisoning is ignored, because a panic under this lock already raises the corruption alarm, which
+    /// stops the node.
     fn writer(&self) -> MutexGuard<'_, TableWriter> {
         self.writer.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -559,19 +569,20 @@ impl Store {
             let mut published = self.tables.write().unwrap_or_else(PoisonError::into_inner);
             std::mem::replace(&mut *published, (tables, OnceLock::new()))
         };
-        // The old tables are dropped outside the lock, because that may free a layer or close a replaced
-        // file.
+        // Drop the old tables outside the lock, because dropping them can be slow: it may free a layer of changes, or close a
+        // database file that was replaced.
         drop(old);
     }
 
-    /// Switches to a file that was renamed over the old state file.
+    /// Makes `handle` the state's open database, after its file was renamed over the old state file.
     fn replace_handle(&self, handle: Arc<Handle>) {
         handle.file.time_as(SyncedFile::State, self.watermarks.clone());
         *self.handle.write().unwrap_or_else(PoisonError::into_inner) = handle;
     }
 
-    /// Syncs the directory after a new file was renamed over the file of `old`. If the sync fails, `old` is leaked instead of
-    /// closed: closing would truncate the old file, which a power cut may bring back by undoing the rename.
+    /// Syncs the data directory, to make durable the rename of a new file over the old state file. `old` is the handle of that
+    /// old file. If the sync fails, `old` is leaked instead of closed. Closing would truncate the old file, and a power cut
+    /// could still undo the rename and bring that file back.
     fn sync_replacement(&self, old: Arc<Handle>) -> io::Result<()> {
         self.disk.sync_dir(disk::parent(&self.path)).inspect_err(|_| std::mem::forget(old))
     }
@@ -584,7 +595,8 @@ impl Store {
     }
 }
 
-/// Runs `work` periodically. A panic, which a corrupt page can cause, raises the alarm.
+/// Starts a thread that runs `work` at each `interval`, and whenever `trigger` fires. A corrupt page can make `work` panic, so a
+/// panic raises the corruption alarm, which makes the node exit.
 fn start_periodic(
     store: &Arc<Store>,
     name: &str,

@@ -1,12 +1,14 @@
 //! Implements watches, which report each change in a range of keys once and in order.
 //!
-//! A watch gets its changes in one of two ways. If it is up to date, it is registered: one thread reads the applied changes, and
-//! puts them into the inboxes of all registered watches. A watch that begins at an old revision, or whose client does not keep
-//! up, is not registered. It reads the history at its client's speed, and registers once it has caught up.
+//! A watch gets its changes in one of two ways. An up-to-date watch is registered for live delivery: one thread reads the
+//! applied changes, and puts them into the inbox (a queue) of each registered watch's stream. A watch that begins at an old
+//! revision, or whose client does not keep up, is not registered. It reads the stored history of changes at its client's speed,
+//! and registers once it has caught up.
 //!
 //! # Invariants
+//!
 //! - A watch gets all changes of one revision together.
-//! - The memory of a watch does not grow with the size of a revision: a large one is read in chunks.
+//! - The memory of a watch does not grow with the size of a revision: a large revision is read in chunks.
 //! - No lock is held while the disk is read, and applying a write never waits for a watch.
 
 mod history;
@@ -47,7 +49,7 @@ const HISTORY_READERS_MAX_COUNT: usize = 2;
 /// Bytes of events that a stream may hold regardless of the node's memory budget, so that small events never wait behind large ones.
 const UNCOUNTED_EVENTS_MAX_BYTES: usize = 4 * 1024;
 
-/// The changes that a watch reports.
+/// Selects the changes that a watch reports: a range of keys, and whether to report puts and deletions.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Watched {
     pub range: KeyRange,
@@ -78,10 +80,11 @@ impl Watched {
 pub enum Notification {
     /// The next events of the watch `id`. With these events, the watch has reported all changes up to the revision `up_to`.
     Changes { id: i64, events: Vec<Event>, up_to: Revision },
-    /// The next revision of a watch has too many events to be held at once. The caller reads them with [`WatchStream::chunks`] before it
-    /// asks for the next notification, and removes the watch if that fails.
+    /// The next revision of the watch `id` has too many events to hold in memory at once. The caller must read them with
+    /// [`WatchStream::chunks`] before it asks for the next notification, and must remove the watch if that read fails.
     Large { id: i64, large: LargeRevision },
-    /// The watch has ended, because changes that it has not reported are compacted. A new watch can begin at `oldest`.
+    /// The watch `id` has ended, because a compaction removed changes that it had not reported yet. A new watch can begin at the
+    /// revision `oldest`.
     Compacted { id: i64, oldest: Revision },
     /// All watches have reported all changes up to this revision.
     Progress { revision: Revision },
@@ -91,14 +94,14 @@ pub enum Notification {
 pub(crate) struct WatchedState {
     state: Arc<OpenStore>,
     registry: Mutex<Registry>,
-    /// Counts the open watches: each holds a clone of this `Arc`. The registry cannot count them, because watches that are
-    /// catching up from the history are not registered.
+    /// Set while a thread delivers changes to the registered watches, so that `notify` starts no second thread.
     is_delivering: AtomicBool,
-    /// Wakes the streams that wait for progress, whenever more revisions have been delivered.
+    /// Notified whenever more revisions have been delivered. It wakes the streams that are waiting to answer a progress request.
     notified: Notify,
     /// A watch holds one of these permits while it reads the history.
     readers: Arc<Semaphore>,
-    /// Each open watch holds a clone. The registry cannot count them: it lacks the watches that read the history.
+    /// Counts the open watches: each holds a clone of this `Arc`. The registry cannot count them, because watches that are
+    /// catching up from the history are not registered.
     open: Arc<()>,
     shared: SharedBytes,
     inboxes: Arc<Inboxes>,
@@ -134,8 +137,9 @@ impl Deref for WatchedState {
 struct Registry {
     /// The changes up to this revision have been delivered to all registered watchers.
     seen: Revision,
-    /// The newest revision that the delivering thread has begun to read. That thread reads previous values only if a registered
-    /// watcher wants them. So a new watcher that wants previous values can register only for later revisions.
+    /// The newest revision that the delivering thread has begun to read. That thread reads a key's previous value only if an
+    /// already registered watcher wants it. So a new watcher that wants previous values can register only for revisions after
+    /// this one.
     reading: Revision,
     watchers: HashMap<u64, Watcher>,
     index: Index<u64>,
@@ -150,7 +154,8 @@ struct Watcher {
     inbox: Arc<Inbox>,
 }
 
-/// Starts a thread that delivers the applied changes, unless such a thread is running or no watch is registered.
+/// Starts a thread that delivers newly applied changes to the registered watches, unless such a thread is running or no watch is
+/// registered.
 pub(crate) fn notify(state: &Arc<WatchedState>) {
     // This runs after entries are applied, and must not wait for the registry's lock. If the lock is taken, assume that there
     // are watches: the delivering thread checks again.
@@ -167,7 +172,8 @@ pub(crate) fn notify(state: &Arc<WatchedState>) {
                 // The failed read has already raised the alarm that makes the node exit.
                 Err(_) => return,
             }
-            // A write that was applied while `is_delivering` was set has started no thread, so this thread checks once more.
+            // Check once more for new revisions. If a write was applied while `is_delivering` was still set, no other thread was
+            // started to deliver it.
             let is_done = state.has_delivered(state.summary().revision());
             if is_done || state.is_delivering.swap(true, Ordering::AcqRel) {
                 return;
@@ -181,10 +187,11 @@ impl WatchedState {
         Arc::strong_count(&self.open) as u64 - 1
     }
 
-    /// Delivers the next changes to the inboxes. Returns whether there may be more.
+    /// Reads the next undelivered changes, and puts them into the inboxes of the registered watches. Returns false if there was
+    /// nothing to deliver, and true if the caller should call again.
     fn deliver_next(&self) -> Result<bool, StateError> {
-        // A revision is published in the summary only after its tables are published. So the tables that are read below include
-        // `newest`.
+        // The store publishes new tables before it publishes their revision in its summary. So the tables that are read below
+        // include the revision `newest`.
         let newest = self.summary().revision();
         let from = {
             let mut registry = self.registry();
@@ -241,7 +248,8 @@ impl WatchedState {
 }
 
 impl Watcher {
-    /// Puts a delivery into the inbox, and adds the inbox to `filled` if it was empty. Returns whether the delivery fitted.
+    /// Puts a delivery into this watcher's inbox, and returns whether it fitted. If the inbox was empty, it is added to
+    /// `filled`, the list of inboxes whose streams must be woken.
     fn receive(&self, delivery: Delivery, filled: &mut Vec<Arc<Inbox>>) -> bool {
         let mut queue = self.inbox.queue();
         if queue.is_empty() {
@@ -263,10 +271,10 @@ impl Registry {
         self.matching(change).any(|(_, watcher)| watcher.watched.with_previous)
     }
 
-    /// Puts changes into the inboxes of their watchers. Returns the inboxes that were empty, whose streams must be woken.
+    /// Puts changes into the inboxes of the watchers that want them. Returns the inboxes that were empty, whose streams must be woken.
     ///
-    /// For each revision, it builds a list of pairs of a change and a watcher that wants the change. If that list exceeds
-    /// `list_max_bytes`, all watchers are unregistered, and read the history instead.
+    /// For each revision, it builds a temporary list with one item for each change and each watcher that wants that change. If
+    /// the list exceeds `list_max_bytes`, all watchers are unregistered, and must read the history instead.
     fn deliver(&mut self, changes: &[Changed], up_to: Revision, list_max_bytes: usize) -> Vec<Arc<Inbox>> {
         let mut filled = Vec::new();
         for of_revision in changes.chunk_by(|left, right| left.at.revision == right.at.revision) {
@@ -318,7 +326,8 @@ impl Registry {
         filled
     }
 
-    /// Unregisters all watchers, which then read the history and notice any compaction. Returns the inboxes whose streams must be woken.
+    /// Unregisters all watchers, and notifies each that it must continue by reading the history. A watcher finds out there
+    /// whether its next changes are compacted. Returns the inboxes whose streams must be woken.
     fn unregister_all(&mut self) -> Vec<Arc<Inbox>> {
         let next = self.seen.next();
         let mut filled = Vec::new();
@@ -329,8 +338,9 @@ impl Registry {
         filled
     }
 
-    /// Registers a watcher and returns its number. Returns `None` if its first revision was already delivered, or may have been read
-    /// without the previous values that it wants.
+    /// Registers a watcher for live delivery, and returns its number in the registry. Returns `None` if it is too late, because
+    /// the watcher's first revision was already delivered. For a watcher that wants previous values, it is also too late once
+    /// the delivering thread has begun to read that revision.
     fn add(&mut self, watcher: Watcher, newest: Revision) -> Option<u64> {
         if self.watchers.is_empty() {
             self.seen = self.seen.max(newest);

@@ -1,15 +1,16 @@
-//! The files that the log's writer owns: the current segment, and the files that will become segments.
+//! Manages the files of the log's writer thread: the segment that is being written to, and the files that will become segments.
 //!
 //! A new file is filled with zeros, and is reused once all of its entries are purged. So a sync never has to update the file's
-//! length or allocate its blocks. While writes are large, writing the zeros costs more than it saves, so a new file's space is
-//! only allocated.
+//! length or allocate its blocks. While the log's writes are large, writing the zeros costs more than it saves, so a new file's
+//! space is only allocated.
 //!
 //! # Invariants
-//! - A write that does not fit goes to the next segment. Before that, the next segment's header is synced, and then a `Close`
-//!   record in the current segment.
+//!
+//! - A write that does not fit into the current segment goes to the next one. Before that, the next segment's header is synced,
+//!   and then a `Close` record is synced in the current segment.
 //! - The next segment is prepared in steps of [`FILL_STEP_BYTES`] while the writer is idle. If the writer is never idle, the
 //!   steps run between writes. If a write is waiting for the segment, the rest of the file is filled with a single sync.
-//! - Segments are small while the log is short, and on a small disk.
+//! - Segments are small while the log is short, and also if the disk is small.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -32,7 +33,7 @@ use crate::types::LogId;
 /// Segments are small in tests and simulations, which go through many of them.
 const IS_TEST: bool = cfg!(any(test, madsim));
 
-/// The length of the first segment. Each is twice as long as the one before it, up to the maximum.
+/// The length of the first segment. Each new segment file is twice as long as the previous segment, up to `SEGMENT_MAX_BYTES`.
 const SEGMENT_MIN_BYTES: u64 = if IS_TEST { 32 << 10 } else { 1 << 20 };
 const SEGMENT_MAX_BYTES: u64 = if IS_TEST { 64 << 10 } else { 16 << 20 };
 
@@ -47,29 +48,29 @@ const SEGMENT_ROOM_FACTOR: u64 = 8;
 const FILL_STEP_BYTES: u64 = if IS_TEST { 16 << 10 } else { 256 << 10 };
 
 /// If the log's writes are at least this long on average, a new file is allocated instead of filled with zeros. The zeros would
-/// double the bytes that the log writes. Without them, a sync must also update the file's metadata, but that costs little
-/// compared with such a long write.
+/// double the bytes that the log writes. Without the zeros, each sync must also update the file's metadata, but that cost is
+/// small compared with a write of this length.
 const LARGE_WRITE_BYTES: u64 = 16 << 10;
 
-/// The number of writes that the moving average of write lengths spans. After a write with a value of the maximum size, 30 small
-/// writes bring the average below `LARGE_WRITE_BYTES` again.
+/// The window of the moving average of write lengths, in writes. With this window, 30 small writes bring the average back below
+/// `LARGE_WRITE_BYTES` after one write of a maximum-size value.
 const MEAN_WRITES_COUNT: u64 = 16;
 
 /// The most files of purged segments that are kept for reuse, which saves filling a new file with zeros. With the default settings, the log
 /// needs fewer new segments than this between two purges.
 const SPARES_MAX_COUNT: usize = if IS_TEST { 4 } else { 12 };
 
-/// Extension of a segment. Must stay stable.
+/// The file name extension of a segment. Must stay stable.
 const SEGMENT: &str = "segment";
-/// Extension of a file that is still being filled.
+/// The file name extension of a future segment that is still being filled with zeros.
 const UNFINISHED: &str = "new";
 
 /// The current segment, and the files that will become segments.
 pub(super) struct Files {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    /// A random number that is generated at each start, so that the remains of an earlier process's write are
-    /// never mistaken for a part of a new write.
+    /// A random number that identifies this run of the process, and is part of each record's checksum. So leftover bytes from an
+    /// earlier run's write are never mistaken for a part of a new write.
     process: u64,
     buffer: WriteBuffer,
     current: Arc<Segment>,
@@ -78,19 +79,18 @@ pub(super) struct Files {
     /// The moving average of the writes' lengths.
     mean_write_bytes: u64,
     next: Option<Arc<Segment>>,
-    /// Segments begun since the last [`Self::take_begun`].
+    /// The segments that the log has started writing to since the last call of [`Self::take_begun`].
     begun: Vec<Arc<Segment>>,
     /// Files of purged segments, to be used again.
     spares: Vec<Unfinished>,
     /// The file that will be the next segment.
     unfinished: Option<Unfinished>,
-    /// Whether the next segment was deferred for lack of disk space or file descriptors. The writer tries
-    /// again later.
+    /// Whether preparing the next segment was deferred for lack of disk space or file descriptors. The writer tries again later.
     is_next_deferred: bool,
     /// The maximum length of the next segment's file. It is lowered after a file did not fit onto the disk, regardless of how
     /// much free space the system reports.
     next_max_bytes: u64,
-    /// The highest number in a file's name.
+    /// The highest number that is used as a file name in the log's directory. A new file gets the next number.
     last_file_number: u64,
     mark: Mark,
     sync_reporter: SyncReporter,
@@ -110,7 +110,8 @@ impl SyncReporter {
     }
 }
 
-/// The state of the commit marker, which follows the last write and proves that the write is on disk.
+/// Whether the commit marker after the last write is missing, written or synced. The marker is an empty write which proves that
+/// the write before it is on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mark {
     Missing,
@@ -139,7 +140,8 @@ fn number_in(path: &Path) -> u64 {
 }
 
 impl Files {
-    /// Opens the log in a directory, or makes one.
+    /// Locks the directory `dir` and opens the log in it, or creates an empty log if there is none. Reads and verifies all
+    /// segments, and returns the files with a catalog of the entries in them.
     pub(super) fn open(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(Self, LogCatalog), OpenLogError> {
         let failed = |source| OpenLogError::Io { path: dir.to_owned(), source };
         disk.create_dir_all(dir).map_err(failed)?;
@@ -153,7 +155,8 @@ impl Files {
             create(&**disk, dir).map_err(failed)?;
             info!(path = %dir.display(), "created a new log");
         }
-        // The last process may have died before these names were durable.
+        // Sync the directory and its parent, because the previous process may have died before the names of the log's files and
+        // directory were durable.
         disk.sync_dir(dir).and_then(|()| disk.sync_dir(disk::parent(dir))).map_err(failed)?;
 
         let (segments, _) = list(&**disk, dir).map_err(failed)?;
@@ -202,7 +205,8 @@ impl Files {
         Ok((files, catalog))
     }
 
-    /// Makes long writes report each of their steps to the monitor that detects stalled syncs.
+    /// Connects these files to the monitor in `watermarks` that detects stalled syncs. A write that needs several syncs then
+    /// reports progress after each step, so it is not mistaken for a stall.
     pub(super) fn watched_by(self, watermarks: Arc<Watermarks>) -> Self {
         Self { sync_reporter: SyncReporter(Some(watermarks)), ..self }
     }
@@ -220,8 +224,8 @@ impl Files {
         self.write_commit_marker(catalog.committed, Durability::Synced)
     }
 
-    /// Writes the records that `fill` adds, in one write. `fill` is called again if they do not fit into the current
-    /// segment.
+    /// Appends the records that `fill` adds to the log, in one write. If they do not fit into the current segment, it closes
+    /// that segment, and calls `fill` again for the next one. `start` is written first if the write begins a segment.
     pub(super) fn write(
         &mut self,
         start: &Start,
@@ -299,12 +303,13 @@ impl Files {
         Ok(())
     }
 
-    /// Whether the last write is not yet followed by a commit marker, the empty write which proves that it is on disk.
+    /// Whether the last write still lacks its commit marker. The marker is an empty write which proves that the write before it
+    /// is on disk.
     pub(super) fn is_unmarked(&self) -> bool {
         self.mark == Mark::Missing
     }
 
-    /// Whether a power cut may remove the commit marker.
+    /// Whether the commit marker after the last write is missing or not yet synced, so that it may be absent after a power cut.
     pub(super) fn is_mark_unsynced(&self) -> bool {
         self.mark != Mark::Synced
     }
@@ -325,23 +330,23 @@ impl Files {
         self.next.is_none() && !self.is_next_deferred
     }
 
-    /// Whether the preparation of the next segment can no longer wait until the writer is idle, because the current segment may
-    /// be full before then. Its steps must then run between writes.
+    /// Whether preparing the next segment has become urgent, because the current segment may fill up before the writer is next
+    /// idle. The preparation's steps must then run between writes.
     pub(super) fn is_next_late(&self) -> bool {
         let left = self.unfinished.as_ref().map_or(self.current.length, |new| new.length - new.filled);
         self.wants_next() && 2 * left > self.current.length - self.at
     }
 
-    /// Allows another attempt after there was no space for the next segment.
+    /// Allows another attempt to prepare the next segment, after one was deferred for lack of disk space or file descriptors.
     pub(super) fn try_again(&mut self) {
         self.is_next_deferred = false;
     }
 
     /// Does one step of preparing the next segment. A new file is at least `least_bytes` long, but a reused file may be shorter.
     ///
-    /// If the file does not fit onto the disk, it is removed. If a write is waiting for the segment, the next steps then try a
-    /// reused file, a shorter file, and the space of the emergency reserve. The error is returned only when none of these is
-    /// left.
+    /// If the file does not fit onto the disk, it is removed. With `Need::Later`, the preparation is then deferred. With
+    /// `Need::Now`, the next calls try a reused file, then a shorter file, and then the disk space that was reserved for
+    /// emergencies. The full disk is returned as an error only when none of these is left.
     pub(super) fn prepare(&mut self, least_bytes: u64, need: Need) -> io::Result<()> {
         let full = match self.step(least_bytes, need) {
             Err(error) if disk::is_full(&error) => error,
@@ -351,8 +356,8 @@ impl Files {
             }
             stepped => return stepped,
         };
-        // The failed file's header may already have the next segment's number. Its removal is synced, so that
-        // no two files have that number after a power cut.
+        // Remove the file that did not fit, and sync its removal. Its header may already hold the next segment's number, and two
+        // files must not have the same number after a power cut.
         if let Some(failed) = self.unfinished.take() {
             disk::remove_if_there(&*self.disk, &failed.path)?;
             self.disk.sync_dir(&self.dir)?;
@@ -399,11 +404,12 @@ impl Files {
         Ok(())
     }
 
-    /// Keeps the files of purged segments to use them again, or removes them.
+    /// Keeps the files of purged segments for reuse, and removes those that are not needed or are still being read.
     pub(super) fn recycle(&mut self, segments: Vec<Arc<Segment>>) {
         for segment in segments {
             let path = segment.path.clone();
-            // A segment that is still being read must not change.
+            // Reuse the file only if this is the last reference to its segment. A reader may hold another, and the file must not
+            // change while it is read.
             let spare = Arc::into_inner(segment).filter(|segment| self.has_use_for(segment));
             match spare.and_then(|segment| Unfinished::filled(&segment).retired().ok()) {
                 Some(spare) => self.spares.push(spare),
@@ -426,20 +432,21 @@ pub(super) enum Durability {
     Unsynced,
 }
 
-/// Whether a write waits for the next segment now, or the segment is prepared ahead of time.
+/// How urgently the next segment is needed: `Now` if a write is waiting for it, or `Later` if it is prepared ahead of time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Need {
     Now,
     Later,
 }
 
-/// Runs `write`, which overwrites existing bytes of a segment. A copy-on-write file system needs free space even for that. So if
-/// the disk is full, this frees the space that was allocated as an emergency reserve, and repeats the write.
+/// Runs `write`, which overwrites existing bytes of a segment, and retries it if the disk is full. Before the retry, it frees
+/// the disk space that was reserved for emergencies. This is needed on copy-on-write file systems, where even an overwrite takes
+/// free space.
 fn in_place(disk: &dyn Disk, dir: &Path, write: impl Fn() -> io::Result<()>) -> io::Result<()> {
     disk::with_room(write, || disk.free_emergency_reserve(disk::parent(dir)))
 }
 
-/// Makes the first segment, which begins with an empty log.
+/// Creates an empty log in `dir`, by writing its first segment.
 fn create(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     let path = dir.join(format!("1.{UNFINISHED}"));
     let mut file = Unfinished::create(disk, path, SEGMENT_MIN_BYTES)?;
@@ -462,15 +469,16 @@ impl Unfinished {
         Ok(Self { path, file, length: least_bytes.next_multiple_of(PAGE_BYTES), filled: 0 })
     }
 
-    /// Reuses the file of a segment, which needs no filling.
+    /// Takes over an existing segment's file as a future segment. The file already has its full length, so it needs no filling
+    /// with zeros.
     fn filled(segment: &Segment) -> Self {
         let Segment { path, file, length, .. } = segment;
         Self { path: path.clone(), file: Arc::clone(file), length: *length, filled: *length }
     }
 
-    /// Marks the file of a purged segment as unused in its header, so that the next start does not read its records. The scrub
-    /// does not check such spare files, and corruption in them must not stop the node. The header is not synced: if it is lost,
-    /// the next start only reads the file needlessly.
+    /// Marks the file of a purged segment as unused in its header, so that the next startup does not read its records. The scrub
+    /// does not check such spare files, and corruption in them must not stop the node. The header is not synced: if the mark is
+    /// lost, the next startup merely reads the file needlessly.
     fn retired(self) -> io::Result<Self> {
         self.file.write_all_at(0, &self.header(Header::UNUSED).encode())?;
         Ok(self)
@@ -504,7 +512,8 @@ impl Unfinished {
         Ok(())
     }
 
-    /// Turns the file into a segment, durably. The file gets a segment's extension only when it is complete.
+    /// Turns the file into a segment: writes and syncs `header`, and then durably renames the file if it lacks the `.segment`
+    /// extension. So a file gets that extension only when it is complete.
     fn finish(
         &mut self,
         disk: &dyn Disk,

@@ -37,14 +37,15 @@ use crate::types::{Entry, LogId, Vote};
 /// The unit that a disk writes atomically.
 pub(super) const SECTOR_BYTES: u64 = 512;
 
-/// The unit of the page cache. To change a part of an uncached page, the system first reads the page.
+/// The size of a page in the operating system's page cache. To change only a part of an uncached page, the system must first
+/// read the page from disk.
 const PAGE_BYTES: u64 = 4096;
 
 /// The length of a record's frame, which holds its length, checksum and kind.
 const FRAME_BYTES: usize = 9;
 
-/// The length of the two fixed-size fields that begin a write's head: the random number of the writing process, and the length
-/// of the records. The committed ID follows them.
+/// The length of the two fixed-size fields at the start of a write's head record. They hold the writing process's random number,
+/// and the total length of the write's other records. The committed ID follows them.
 const HEAD_FIXED_BYTES: usize = 12;
 
 const MAGIC: [u8; 8] = *b"aspenlog";
@@ -55,19 +56,19 @@ const HEADER_BYTES: usize = 40;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum RecordKind {
-    /// Begins a write.
+    /// The first record of each write, which holds the length of the other records and the committed ID.
     Head = 1,
     /// An [`Entry`].
     Entry = 2,
     /// A [`Vote`].
     Vote = 3,
-    /// The entries from an index on are removed.
+    /// Removes the entries from a given index on.
     Truncate = 4,
-    /// The entries up to a [`LogId`] are removed.
+    /// Removes the entries up to and including a given [`LogId`].
     Purge = 5,
     /// A [`Start`], the first record of a segment.
     Start = 6,
-    /// The log goes on in the next segment.
+    /// The last record of a segment. The log continues in the next segment.
     Close = 7,
 }
 
@@ -77,7 +78,7 @@ pub(super) enum RecordKind {
 pub(crate) struct Start {
     pub(super) vote: Option<Vote>,
     pub(super) purged: Option<LogId>,
-    /// Index after the last entry.
+    /// The index that the next appended entry gets, which is one past the last entry's index.
     pub(super) next: u64,
 }
 
@@ -112,14 +113,15 @@ impl Location {
 pub(super) struct Header {
     /// The segment's sequence number, counted from 1. It is [`Self::UNUSED`] in a file that waits to be reused.
     pub(super) number: u64,
-    /// A random number that is generated when the segment begins.
+    /// A random number that is generated for each new segment and is part of its checksums. So old records in a reused file fail
+    /// their checksums.
     pub(super) salt: u64,
     /// The file's length in bytes.
     pub(super) length: u64,
 }
 
 impl Header {
-    /// The number of a file that holds no part of the log. Must stay stable.
+    /// The value of `number` in a file that holds no part of the log and waits to be reused. Must stay stable.
     pub(super) const UNUSED: u64 = 0;
 
     pub(super) fn encode(&self) -> Vec<u8> {
@@ -170,7 +172,7 @@ pub(super) enum HeaderProblem {
     Newer(u32),
 }
 
-/// The buffer in which a write is encoded. It is reused for all writes.
+/// The buffer in which the records of one disk write are encoded. It is reused for all writes.
 #[derive(Debug, Default)]
 pub(super) struct WriteBuffer {
     bytes: Vec<u8>,
@@ -183,20 +185,20 @@ pub(super) struct WriteBuffer {
 }
 
 impl WriteBuffer {
-    /// Begins a write at an offset of a segment.
+    /// Clears the buffer, and starts a new write with its head record. The write will be stored at the offset `at` of a segment.
     pub(super) fn begin(&mut self, segment_seed: u32, at: u64, process: u64, committed: Option<LogId>) {
         self.bytes.clear();
         (self.at, self.segment_seed) = (at, segment_seed);
         self.bytes.extend([0; FRAME_BYTES]);
         self.bytes.extend(process.to_le_bytes());
-        // The length of the records, which is not known yet.
+        // A placeholder for the length of the records, which `finish` fills in.
         self.bytes.extend([0; 4]);
         self.encode(&committed);
         self.head_bytes = self.bytes.len();
         self.seed = write_seed(segment_seed, at, process);
     }
 
-    /// Adds a record.
+    /// Adds a record to the write, and returns the location that it will have in the segment.
     pub(super) fn put<T: Serialize>(&mut self, kind: RecordKind, content: &T) -> Location {
         let from = self.bytes.len();
         self.bytes.extend([0; FRAME_BYTES]);
@@ -220,8 +222,8 @@ impl WriteBuffer {
         (self.at + self.bytes.len() as u64).next_multiple_of(SECTOR_BYTES)
     }
 
-    /// The write's bytes, padded with zeros to the end of the page. Otherwise the system would first read
-    /// that page from the disk, unless it is cached.
+    /// Returns the write's bytes, padded with zeros to the end of the page. Without the padding, the operating system would
+    /// first have to read that page from disk, unless it is cached.
     pub(super) fn padded(&mut self, segment_bytes: u64) -> &[u8] {
         let end = (self.at + self.bytes.len() as u64).next_multiple_of(PAGE_BYTES).min(segment_bytes);
         self.bytes.resize(as_len(end - self.at), 0);
@@ -243,11 +245,11 @@ impl WriteBuffer {
     }
 }
 
-/// The decoded head of a write.
+/// The decoded head of a write: its first record, which holds the length of the other records and the committed ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Head {
     pub(super) committed: Option<LogId>,
-    /// The length of the head with its frame, and the length of the records after it.
+    /// Two lengths in bytes: first that of the head record including its frame, and then that of all other records in the write.
     pub(super) bytes: (u32, u32),
     seed: u32,
 }
@@ -275,7 +277,7 @@ impl Head {
         (offset + u64::from(self.bytes.0) + u64::from(self.bytes.1)).next_multiple_of(SECTOR_BYTES)
     }
 
-    /// Reads the record at the start of `bytes`, which is at `offset`.
+    /// Verifies and decodes one record of this write. The record is at the start of `bytes`, and at `offset` in the segment.
     pub(super) fn record(&self, bytes: &[u8], offset: u64) -> Result<(Location, Record), RecordProblem> {
         let (kind, content) = framed(bytes, self.seed, offset)?;
         let bytes = as_u32((FRAME_BYTES + content.len()) as u64);
@@ -283,7 +285,8 @@ impl Head {
     }
 }
 
-/// Reads the entry at a location.
+/// Verifies and decodes the log entry in `bytes`, which the caller has read from `location`. Fails if the record is corrupt or
+/// is not an entry.
 pub(super) fn entry_at(location: Location, bytes: &[u8]) -> Result<Entry, RecordProblem> {
     let (kind, content) = framed(bytes, location.seed, u64::from(location.offset))?;
     match decode(kind, content)? {
@@ -307,7 +310,7 @@ pub(super) enum RecordProblem {
     Content(#[from] DecodeProblem),
 }
 
-/// A record's kind and content, if the checksum is right.
+/// Verifies the checksum of the record at the start of `bytes`, and returns the record's kind and undecoded content.
 fn framed(bytes: &[u8], seed: u32, offset: u64) -> Result<(u8, &[u8]), RecordProblem> {
     let (frame, behind) = bytes.split_first_chunk::<FRAME_BYTES>().ok_or(RecordProblem::Checksum)?;
     let [length @ .., c0, c1, c2, c3, kind] = *frame;

@@ -1,4 +1,4 @@
-//! Writes a new log from the entries of another one, without a writer thread.
+//! Creates a new log from the entries of another log. It writes the files directly, without the writer thread.
 
 use std::io;
 use std::path::Path;
@@ -9,7 +9,7 @@ use super::format::{RecordKind, Start};
 use crate::files::disk::Disk;
 use crate::types::{Entry, LogId, Vote};
 
-/// A log that is being written. It must not be used unless [`Self::finish`] succeeds.
+/// A new log that is being filled with imported entries. The log must not be used unless [`Self::finish`] succeeds.
 pub(crate) struct LogImport {
     files: Files,
     start: Start,
@@ -46,7 +46,7 @@ impl LogImport {
             }
         })?;
         self.start.next += entries.len() as u64;
-        // Closes the files that are full.
+        // Drop the handles of the segments that this import has begun, so that the files of full segments are closed.
         drop(self.files.take_begun());
         Ok(())
     }

@@ -15,7 +15,8 @@ pub(super) struct LogCatalog {
     /// The log's current vote and bounds, which become the `Start` record of the next segment.
     pub(super) start: Start,
     pub(super) committed: Option<LogId>,
-    /// The location of each entry, in the order of their indexes and without gaps. The last entry has the index `start.next - 1`.
+    /// The location of each entry, in the order of their indexes and without gaps. The last entry's index is one less than
+    /// `start.next`.
     entries: VecDeque<Stored>,
     /// The segments, whose numbers are consecutive.
     segments: VecDeque<Arc<Segment>>,
@@ -67,7 +68,7 @@ impl LogCatalog {
         self.start.next = self.start.next.max(to.index + 1);
     }
 
-    /// Removes and returns the segments that hold no entry any more. The last segment stays.
+    /// Removes and returns the oldest segments if they no longer hold any entry. The last segment is always kept.
     pub(super) fn release(&mut self) -> Vec<Arc<Segment>> {
         let needed = self.entries.front().map_or(u64::MAX, |entry| entry.segment);
         let unneeded = self.segments.iter().take_while(|segment| segment.number < needed).count();
@@ -79,7 +80,8 @@ impl LogCatalog {
         self.start.next - self.entries.len() as u64
     }
 
-    /// The locations of entries, as many as fit into `max_bytes`, but at least one.
+    /// Returns the locations of the first entries in `range`, grouped by segment. It includes as many entries as fit into
+    /// `max_bytes`, but at least one if `range` is not empty.
     pub(super) fn locations(&self, range: &Range<u64>, max_bytes: usize) -> Vec<Run> {
         if range.is_empty() {
             return Vec::new();

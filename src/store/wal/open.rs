@@ -1,6 +1,6 @@
-//! Finds a log's files, and builds the view of a log that was just opened.
+//! Finds a log's files, and builds the in-memory view of a log that was just opened.
 //!
-//! Nothing is repaired: a node that guesses about its log can lose entries that it has acknowledged.
+//! A corrupt log is never repaired here, because a node that guesses about its log can lose entries that it has acknowledged.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,20 +13,22 @@ use crate::files::corruption::StorageFault;
 use crate::files::disk::Disk;
 use crate::types::LogId;
 
-/// Whether there is a log in a directory. It may be corrupt.
+/// Whether the directory `path` holds at least one log segment. The segments are not verified, so the log may be corrupt.
 ///
 /// # Errors
-/// If the directory cannot be read.
+///
+/// Fails if the directory cannot be read.
 pub fn exists(disk: &dyn Disk, path: &Path) -> io::Result<bool> {
     Ok(disk.exists(path)? && !files::list(disk, path)?.0.is_empty())
 }
 
-/// Segments that a crash has left unfinished. The next start removes them.
+/// Lists the files in the log directory `path` that were still being prepared as segments when the node stopped or crashed. The
+/// next startup removes them.
 pub(crate) fn unfinished(disk: &dyn Disk, path: &Path) -> Vec<PathBuf> {
     files::list(disk, path).map(|(_, unfinished)| unfinished).unwrap_or_default()
 }
 
-/// Builds the view of a log that was just opened.
+/// Builds the in-memory view of a log that was just opened, from the catalog of its segments on disk.
 pub(super) fn view_of(catalog: &LogCatalog) -> Result<LogView, OpenLogError> {
     let mut view = LogView::on_disk(catalog.start.purged, last_id(catalog).map_err(OpenLogError::Disk)?);
     view.vote = catalog.start.vote;

@@ -16,7 +16,7 @@ use std::sync::mpsc;
 #[cfg(madsim)]
 use tokio::sync::mpsc;
 
-/// The sending end. After it is dropped, the writer writes what is queued and ends.
+/// The sending end of the queue. After it is dropped, the writer thread writes the remaining changes and exits.
 #[cfg(not(madsim))]
 pub(super) type Sender = mpsc::Sender<Queued>;
 #[cfg(madsim)]
@@ -31,7 +31,7 @@ type Receiver = mpsc::UnboundedReceiver<Queued>;
 /// that ID from the leader. The interval is longer in tests, which count the syncs.
 pub(super) const CHORES_INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 10 } else { 1 });
 
-/// The log was dropped, so no change will come.
+/// The error for a closed queue: the log was dropped, so no more changes will arrive.
 pub(super) struct LogDropped;
 
 /// How long the writer may wait for a change.
@@ -50,7 +50,7 @@ pub(super) struct Changes {
     carried: Option<Queued>,
 }
 
-/// An empty queue.
+/// Creates an empty queue, and returns its sending and receiving ends.
 pub(super) fn channel() -> (Sender, Changes) {
     #[cfg(not(madsim))]
     let (sender, receiver) = mpsc::channel();
@@ -167,7 +167,7 @@ impl LogChange {
         }
     }
 
-    /// Adds the records of the change to a write, and the locations of its entries to `locations`.
+    /// Encodes this change as records in `write`. For an append, it also adds each entry's location to `locations`.
     pub(crate) fn put(&self, write: &mut WriteBuffer, locations: &mut Vec<Location>) {
         match self {
             Self::Append { entries, .. } => {
@@ -212,7 +212,7 @@ impl LogChange {
     }
 }
 
-/// A change, and where the log ends after it.
+/// A change that waits for the writer thread, with its size and the position at which the log ends after it.
 pub(super) struct Queued {
     pub(super) change: LogChange,
     pub(super) position: Position,

@@ -1,8 +1,9 @@
 //! Reads the log: the newest entries from memory, and older entries from disk.
 //!
 //! # Invariants
-//! A read for replication or for apply takes at most `MemorySizes::log_batch_bytes`, but at least one entry. Each record
-//! that is read is checked.
+//!
+//! A read for replication or for the state machine returns at most `MemorySizes::log_batch_bytes`, but at least one entry. The
+//! checksum of each record that is read from disk is verified.
 
 use std::fmt::Debug;
 use std::io;
@@ -22,7 +23,7 @@ use crate::types::{Entry, LogId, TypeConfig, Vote};
 /// What the log has at an index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Slot {
-    /// An entry with this ID. The last purged entry counts too.
+    /// The log has an entry with this ID at the index. This variant is also used for the last purged entry, whose ID is still known.
     Entry(LogId),
     /// The entry at the index was purged, and so were later ones. The value is the ID of the last purged entry.
     Before(LogId),
@@ -30,7 +31,7 @@ pub(crate) enum Slot {
     Beyond,
 }
 
-/// A reader of the log. Clones are cheap and see every append as soon as it returns.
+/// A reader of the log. It is cheap to clone, and sees new entries as soon as the call that appends them returns.
 #[derive(Clone, Debug)]
 pub struct DiskLogReader {
     shared: Arc<Shared>,
@@ -53,12 +54,13 @@ impl DiskLogReader {
         DurablePosition { log: state.view.last().max(state.view.saved_committed), vote: state.view.vote }
     }
 
-    /// The last entry that is known to be committed, even if its ID is not yet stored as committed.
+    /// The ID of the last entry that is known to be committed. This is the value in memory, which may be ahead of the committed
+    /// ID on disk.
     pub(crate) fn committed(&self) -> Option<LogId> {
         self.shared.lock().view.committed
     }
 
-    /// The last entry, or the last purged one if there is none.
+    /// The ID of the last entry, or of the last purged entry if the log is empty.
     pub fn last(&self) -> Option<LogId> {
         self.shared.lock().view.last()
     }
@@ -91,8 +93,8 @@ impl DiskLogReader {
             let range = state.view.clamp(&range);
             let seam = state.view.tail_first().clamp(range.start, range.end);
             let on_disk = state.catalog.locations(&(range.start..seam), max_bytes);
-            // A read with a size limit that begins on disk does not continue into the entries in memory. The caller's next read
-            // gets those.
+            // If the read has a size limit and begins on disk, it returns only entries from disk. The caller's next read gets
+            // the newer entries, which are in memory.
             let with_tail = on_disk.is_empty() || max_bytes == usize::MAX;
             let tail =
                 if with_tail { state.view.read_tail(&(seam..range.end), max_bytes) } else { Vec::new() };
@@ -101,7 +103,8 @@ impl DiskLogReader {
         if on_disk.is_empty() {
             return Ok(tail);
         }
-        // These entries stay readable even if they are purged meanwhile: no file is used again while a reader holds it.
+        // These entries stay readable even if they are purged meanwhile, because `on_disk` holds their segments, and a segment's
+        // file is not reused while a reader holds it.
         let read = runtime::blocking(move || index::read(&on_disk)).await;
         let read = read
             .map_err(|error| StorageFault::of_io(&self.shared.path, FaultLocation::File, &error))

@@ -2,8 +2,8 @@
 //!
 //! A write begins only after the previous write was synced. So if a write is not intact and another write follows it,
 //! acknowledged records are corrupt. If no write follows, the power failed during the write, which was never acknowledged and is
-//! ignored. The last write is followed by a commit marker, an empty write (see `format`), so corruption of the last write is
-//! detected too.
+//! ignored. Once the last write is synced, an empty write called a commit marker is added after it (see `format`). So the same
+//! rule detects corruption of the last write too.
 //!
 //! Each segment but the last ends with a `Close` record, which is on disk before the next segment is written to. A `Close`
 //! record without a following segment therefore shows that a segment is missing.
@@ -18,7 +18,7 @@ use super::segment::{NoWrite, Segment, Write};
 use crate::files::corruption::{FaultLocation, Kind, StorageFault};
 use crate::limits::VERIFY_FINDINGS_MAX_COUNT;
 
-/// A log that was read.
+/// The result of reading and verifying all of a log's segments.
 pub(super) struct Replayed {
     pub(super) catalog: LogCatalog,
     pub(super) last: LastWrite,
@@ -39,7 +39,8 @@ pub(super) struct Replayed {
 )]
 pub(crate) struct UnmarkedEnd(u64);
 
-/// The last intact write that is not a commit marker.
+/// The log's last intact write that holds records, with its segment, offset and bytes. A commit marker holds no records, so it
+/// does not count.
 pub(super) struct LastWrite {
     pub(super) segment: Arc<Segment>,
     pub(super) begins: u64,
@@ -57,7 +58,8 @@ struct Replay<'d> {
     invalid_files: Vec<StorageFault>,
 }
 
-/// Replays the log in `dir`. Each item of `files` is an open segment, or the error from opening it.
+/// Reads and verifies the log in `dir`, and builds the catalog of its entries. Each item of `files` is an open segment, or the
+/// error from opening it. If the log is corrupt or unreadable, returns the faults that were found.
 pub(super) fn replay(
     dir: &Path,
     files: Vec<Result<Segment, StorageFault>>,
@@ -79,8 +81,8 @@ pub(super) fn replay(
             Err(newer_or_unreadable) => return Err(vec![newer_or_unreadable]),
         }
     }
-    // Segments before a gap in the numbers count as purged. If they were not, `Replay::check` reports the
-    // missing entries.
+    // Keep only the newest segments with consecutive numbers, and treat those before a gap as purged. If they were not purged,
+    // `Replay::check` reports the missing entries.
     let mut run: Vec<Arc<Segment>> = Vec::new();
     while let Some((number, _)) = segments.last_key_value()
         && run.last().is_none_or(|above| above.number == number + 1)
@@ -120,7 +122,8 @@ pub(super) fn replay(
 }
 
 impl Replay<'_> {
-    /// Reads the segments, and returns the prepared segment that follows the end of the log, if there is one.
+    /// Reads the consecutive segments of `run` into the catalog, until the log ends. Returns the following segment, which is
+    /// prepared but still empty, if there is one.
     fn read(&mut self, run: Vec<Arc<Segment>>) -> Result<Option<Arc<Segment>>, StorageFault> {
         let mut run = run.into_iter().peekable();
         while let Some(segment) = run.next() {
@@ -138,7 +141,8 @@ impl Replay<'_> {
         Ok(None)
     }
 
-    /// Reads a segment, and returns whether the log goes on in the next one.
+    /// Reads a segment's writes into the catalog, and records any corruption in `damage`. Returns whether the log continues in
+    /// the next segment.
     fn read_segment(
         &mut self,
         segment: &Arc<Segment>,
@@ -213,8 +217,8 @@ impl Replay<'_> {
         }
     }
 
-    /// Checks that the log has a write, begins right after its last purged entry, and reaches its committed ID. Checksums cannot show that
-    /// whole segments are missing.
+    /// Detects missing segments, which checksums cannot reveal. Checks that the log has at least one write, begins right after
+    /// its last purged entry, and includes its last committed entry.
     fn check(&mut self) {
         if !self.damage.is_empty() {
             return;

@@ -8,7 +8,7 @@ use super::format::{Record, SECTOR_BYTES};
 use crate::files::corruption::{CorruptionAlarm, StorageFault};
 use crate::limits::{SCRUB_STEP_MAX_BYTES, SCRUB_STEP_MAX_MS};
 
-/// Reads the log from the disk again.
+/// Scrubs the log step by step: reads its writes from disk again, to detect corruption.
 #[derive(Clone, Debug)]
 pub(crate) struct LogScrub {
     shared: Arc<Shared>,
@@ -21,7 +21,7 @@ pub(crate) struct ScrubPosition {
     offset: u64,
 }
 
-/// What one step has checked.
+/// The result of one step of the log's scrub: how many entries and bytes it verified, and where to continue.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ScrubbedWrites {
     /// The position of the next write to verify, or `None` at the end of the log.
@@ -47,7 +47,8 @@ impl LogScrub {
         &self.shared.alarm
     }
 
-    /// Verifies the writes at and after `from`, up to the segment's end or a limit on bytes or time. Corruption raises the alarm.
+    /// Runs one step of the scrub: verifies the writes from `from` on, until the segment ends or the step reaches its limit on
+    /// bytes or time. Corruption raises the log's alarm, and is returned as the error.
     pub(crate) fn writes(&self, from: ScrubPosition) -> Result<ScrubbedWrites, StorageFault> {
         self.check(from).inspect_err(|damage| self.shared.alarm.raise(damage.clone()))
     }
@@ -57,7 +58,7 @@ impl LogScrub {
         let Some((segment, end)) = self.shared.lock().catalog.segment_from(from.segment) else {
             return Ok(done);
         };
-        // A segment may have been purged since the last step.
+        // If the segment of `from` was purged since the last step, start at the first write of the oldest remaining segment.
         let mut at = if segment.number == from.segment { from.offset } else { SECTOR_BYTES };
         segment.file.evict_cached(at, SCRUB_STEP_MAX_BYTES as u64);
         let until = Instant::now() + Duration::from_millis(SCRUB_STEP_MAX_MS);

@@ -14,10 +14,11 @@ use crate::files::corruption::{FaultLocation, Kind, StorageFault};
 use crate::files::disk::DiskFile;
 use crate::types::Entry;
 
-/// The size of the first read of a write, whose length is not known until its head is read. Most writes are shorter than this.
+/// How many bytes are read first when a write is read back from a segment. The write's length is unknown until its head is read,
+/// but most writes are shorter than this.
 const READ_FIRST_BYTES: u64 = 4096;
 
-/// Bytes read at once, unless one write or record is longer.
+/// The most bytes that one read from a segment's file takes, unless a single write or record is longer.
 const READ_MAX_BYTES: u64 = 1024 * 1024;
 
 /// An open segment.
@@ -32,9 +33,9 @@ pub(super) struct Segment {
     pub(super) file: Arc<dyn DiskFile>,
 }
 
-/// An intact write.
+/// The records that one disk write stored in a segment, after they were read back and verified.
 pub(super) struct Write {
-    /// The head and the records.
+    /// The encoded bytes of the write's head and records.
     pub(super) bytes: Vec<u8>,
     pub(super) head: Head,
     pub(super) records: Vec<(Location, Record)>,
@@ -50,7 +51,7 @@ pub(super) struct NoWrite {
 }
 
 impl Segment {
-    /// Opens a file that should be a segment.
+    /// Reads and verifies the header of `file`, and returns the file as a segment.
     pub(super) fn open(path: &Path, file: Arc<dyn DiskFile>) -> Result<Self, StorageFault> {
         let unreadable = |error| StorageFault::of_io(path, FaultLocation::File, &error);
         let length = file.len().map_err(unreadable)?;
@@ -69,7 +70,8 @@ impl Segment {
         Ok(Self { number: header.number, length: header.length, seed: header.seed(), path, file })
     }
 
-    /// Reads the write that begins at `at`.
+    /// Reads and verifies the write that begins at the offset `at`. The inner error means that no intact write is there, and the
+    /// outer error that the file cannot be read.
     pub(super) fn read_write_at(&self, at: u64) -> Result<Result<Write, NoWrite>, StorageFault> {
         if at + SECTOR_BYTES > self.length {
             return Ok(Err(NoWrite::at(at)));
@@ -100,8 +102,8 @@ impl Segment {
         Ok(Ok(Write { bytes, head, records, end: head.end(at) }))
     }
 
-    /// Searches for the first write that begins after `at`, and returns its offset. If there is one, the write at `at` had been
-    /// synced, because a write begins only after the previous one is on disk.
+    /// Searches for the first write that begins after the offset `at`, and returns its offset. Finding one proves that the write
+    /// at `at` was synced, because a write begins only after the previous one is on disk.
     pub(super) fn next_write_after(&self, at: u64) -> Result<Option<u64>, StorageFault> {
         let mut from = at + SECTOR_BYTES;
         while from < self.length {
@@ -141,7 +143,7 @@ impl Segment {
         Ok(())
     }
 
-    /// The error for an invalid record that a torn write cannot explain.
+    /// Builds the `StorageFault` for an invalid record at `offset`. Use it only if a torn write cannot explain the problem.
     pub(super) fn damage(&self, offset: u64, problem: &RecordProblem) -> StorageFault {
         let kind = if matches!(problem, RecordProblem::Newer(_)) { Kind::Newer } else { Kind::Damaged };
         StorageFault { kind, ..StorageFault::new(&self.path, FaultLocation::Offset(offset), problem) }
@@ -165,7 +167,8 @@ impl NoWrite {
         Self { offset, problem: RecordProblem::Checksum }
     }
 
-    /// Whether a power cut can have caused the problem. A record with a valid checksum was not torn.
+    /// Whether a write that was torn by a power cut can explain the problem. That is true only if a record is incomplete or
+    /// fails its checksum.
     pub(super) fn may_be_torn(&self) -> bool {
         self.problem == RecordProblem::Checksum
     }

@@ -14,7 +14,7 @@ pub(super) struct Running {
 }
 
 impl Running {
-    /// Runs a writer until the log is dropped or a write fails.
+    /// Starts a thread that runs `writer` until the log is dropped or a write fails.
     #[cfg(not(madsim))]
     pub(super) fn start(mut writer: Writer, mut changes: Changes) -> io::Result<Self> {
         let thread = std::thread::Builder::new().name("aspen-log".to_owned()).spawn(move || {
@@ -28,8 +28,8 @@ impl Running {
         Ok(Self { thread: Some(thread) })
     }
 
-    /// Runs a writer as a task, until the log is dropped or a write fails. Each step of the writer that syncs is delayed by the
-    /// simulated disk's sync time.
+    /// Starts a task that runs `writer` until the log is dropped or a write fails. Before each step that syncs, the task sleeps
+    /// for the simulated disk's sync time.
     #[cfg(madsim)]
     pub(super) fn start(
         mut writer: Writer,
@@ -50,7 +50,8 @@ impl Running {
         Ok(Self {})
     }
 
-    /// Waits until the writer has ended. The queue must be closed.
+    /// Blocks until the writer thread has exited. The caller must first drop the sending end of the writer's queue, or the
+    /// thread keeps running.
     pub(super) fn join(&mut self) {
         #[cfg(not(madsim))]
         if let Some(thread) = self.thread.take()

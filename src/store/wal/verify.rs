@@ -15,7 +15,7 @@ use crate::files::disk::{Disk, RealDisk};
 use crate::limits::VERIFY_FINDINGS_MAX_COUNT;
 use crate::types::{Entry, LogId, Vote};
 
-/// A log that was checked, and can be read.
+/// A stopped node's log that has passed verification, and whose entries can be read.
 pub(crate) struct VerifiedLog {
     path: PathBuf,
     catalog: LogCatalog,
@@ -23,7 +23,7 @@ pub(crate) struct VerifiedLog {
     pub(crate) unmarked_end: Option<UnmarkedEnd>,
 }
 
-/// The vote, the committed ID, the bounds and the entry count of a log that was verified.
+/// What a verified log holds: its vote, the IDs of its last committed, last purged and last entries, and its entry count.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LogSummary {
     pub(crate) vote: Option<Vote>,
@@ -35,7 +35,8 @@ pub(crate) struct LogSummary {
 }
 
 impl VerifiedLog {
-    /// Reads all of a log, and changes nothing.
+    /// Reads and verifies the entire log in the directory `path`, without changing it. If the log is corrupt or inconsistent,
+    /// returns the faults that were found.
     pub(crate) fn of(path: &Path) -> Result<Self, Vec<StorageFault>> {
         let unreadable = |error| vec![StorageFault::of_io(path, FaultLocation::File, &error)];
         let (segments, _) = files::list(&RealDisk, path).map_err(unreadable)?;
@@ -65,7 +66,7 @@ impl VerifiedLog {
         self.catalog.read(&(start..range.end.min(next).min(most).max(start)), APPLY_BATCH_MAX_BYTES)
     }
 
-    /// The id of an entry in the log.
+    /// The ID of the entry at `index`, or `None` if the log has no entry there. The ID of the last purged entry is also returned.
     pub(crate) fn id_at(&self, index: u64) -> Result<Option<LogId>, StorageFault> {
         if let Some(purged) = self.facts.purged.filter(|purged| purged.index == index) {
             return Ok(Some(purged));

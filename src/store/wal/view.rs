@@ -1,12 +1,14 @@
 //! The in-memory view of the log, which is what its callers see: the range of indexes, the vote, and the newest entries.
 //!
-//! A call changes the view at once, and the disk follows. A vote, however, enters the view only once it is on disk. Every read
-//! is limited to the view's range of indexes, so that an entry which was truncated or purged is never read back from a disk that
-//! lags behind.
+//! A call changes the view at once, and the change is written to disk later. A vote, however, enters the view only once it is on
+//! disk. The disk may still hold entries that were just truncated or purged. Every read is therefore limited to the view's range
+//! of indexes.
 //!
 //! # Invariants
+//!
 //! The log holds the indexes `first..next` without a hole. The entries at the end of that range, called the tail, are kept in
-//! memory. The tail includes every entry that is not on disk yet. Entries that are on disk are dropped from its front.
+//! memory. The tail includes every entry that is not on disk yet. Its oldest entries are evicted from memory only after they are
+//! on disk.
 
 use std::collections::VecDeque;
 use std::io;
@@ -47,7 +49,7 @@ pub enum LogError {
         index: u64,
         /// The index after the log's last entry.
         next: u64,
-        /// Last index in the durable state.
+        /// The index of the last entry that the state's durable checkpoint includes.
         durable: Option<u64>,
     },
     /// The requested entries have been purged.
@@ -74,8 +76,9 @@ impl From<LogError> for io::Error {
     }
 }
 
-/// Where the log ended after a write, together with the number of truncations before that write. The number shows whether the
-/// position is outdated: after another truncation, the same indexes may hold other entries, which the write did not put on disk.
+/// Identifies where the log ends after a write. It also holds the number of truncations before that write (`epoch`), which shows
+/// whether the position is outdated. After another truncation, the same indexes may hold different entries, which that write did
+/// not put on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Position {
     epoch: u64,
@@ -83,7 +86,7 @@ pub(crate) struct Position {
     pub(crate) next: u64,
 }
 
-/// The bounds, the vote and the newest entries of a log.
+/// The part of a log that is kept in memory: its range of indexes, its vote, its committed ID and its newest entries.
 #[derive(Debug, Default)]
 pub(crate) struct LogView {
     pub(crate) vote: Option<Vote>,
@@ -118,7 +121,7 @@ impl LogView {
         self.last
     }
 
-    /// Indexes in the log.
+    /// The range of indexes of the entries that the log holds.
     pub(crate) fn indexes(&self) -> Range<u64> {
         self.first..self.next
     }
@@ -222,7 +225,8 @@ impl LogView {
         Ok(true)
     }
 
-    /// Removes everything up to `to`, which may lie beyond the end.
+    /// Removes the entries up to and including `to`. If `to` lies beyond the log's end, the log becomes empty, and continues
+    /// after `to`.
     pub(crate) fn purge(&mut self, to: LogId) {
         assert!(Some(to.index) >= self.purged.map(|id| id.index), "a purge goes forward");
         self.purged = Some(to);
@@ -254,7 +258,8 @@ impl LogView {
         self.committed.filter(|committed| same_epoch && committed.index < position.next)
     }
 
-    /// The last index on disk. Purged entries count too, because the checkpoint includes them.
+    /// The index of the last entry that is on disk. A purged entry counts as being on disk, because the state's checkpoint
+    /// includes it.
     pub(crate) fn flushed(&self) -> Option<u64> {
         self.flushed.checked_sub(1)
     }

@@ -28,11 +28,11 @@ use crate::types::LogId;
 pub(super) struct Writer {
     shared: Arc<Shared>,
     files: Files,
-    /// The index after the last entry on disk, with the number of truncations before it was written.
+    /// Where the log on disk ends, as of the last synced write.
     position: Position,
     /// The committed id on disk.
     committed: Option<LogId>,
-    /// Segments that hold no entry any more.
+    /// Segments whose entries are all purged, and whose files wait to be reused or removed.
     unneeded: Vec<Arc<Segment>>,
     entries_total: Counter,
     batch_entries: Histogram,
@@ -41,7 +41,7 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// A writer for a log that was just opened, so that everything in its view is on disk.
+    /// Creates the writer for a log that was just opened. It assumes that everything in the log's in-memory view is already on disk.
     pub(super) fn new(shared: Arc<Shared>, files: Files) -> Self {
         let (position, committed) = {
             let state = shared.lock();
@@ -76,8 +76,8 @@ impl Writer {
         !self.files.is_unmarked() || next.as_ref().is_ok_and(|batch| !batch.is_empty())
     }
 
-    /// Does one step of the writer: writes the batch in `next`, or does one piece of idle work if the batch is empty. Returns
-    /// `Break` once the log was dropped or a write has failed.
+    /// Does one step of the writer: writes the batch in `next`, or does one task of idle work (see `chore`) if the batch is
+    /// empty. Returns `Break` once the log was dropped or a write has failed.
     pub(super) fn turn(
         &mut self,
         next: Result<Vec<Queued>, LogDropped>,
@@ -101,8 +101,9 @@ impl Writer {
             self.fail(batch, changes, &error);
             return ControlFlow::Break(());
         }
-        // Report the newest append as flushed first, which implies that the older ones are flushed too. In the other order,
-        // openraft would handle the oldest at once, and then wait a millisecond or two before it looks for the next.
+        // Answer the newest change first. To openraft, a flushed append implies that all older appends are flushed too. In the
+        // other order, openraft would handle the oldest at once, and then wait a millisecond or two before it checks for the
+        // next.
         for queued in batch.into_iter().rev() {
             queued.change.answer(Ok(()));
         }
@@ -208,7 +209,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Reports `failure` as the result of the changes in `batch`, of all queued changes, and of all later ones.
+    /// Marks the log as failed, so that it refuses all later changes. Returns `failure` to the callers that wait for the changes
+    /// in `batch` and in the queue.
     fn fail(&self, batch: Vec<Queued>, changes: &mut Changes, failure: &io::Error) {
         let failure: Arc<str> = format!("{}: {failure}", self.shared.path.display()).into();
         error!(%failure, "a write to the log failed; the log accepts no more writes");
@@ -221,7 +223,7 @@ impl Writer {
     }
 }
 
-/// Whether a batch is synced before it is answered. It always is, unless a bug is injected.
+/// Whether a batch must be synced before its callers are answered. It always must, unless the simulation has injected a bug.
 fn durability(#[cfg_attr(not(madsim), expect(unused_variables))] batch: &[Queued]) -> Durability {
     #[cfg(madsim)]
     {

@@ -37,12 +37,12 @@ pub(crate) const MIGRATED_VERSION: ClusterVersion = ClusterVersion::SECOND;
 const READ_MAX_BYTES: usize = 1024 * 1024;
 const DELETE_MAX_KEYS: usize = 10_000;
 const DELETE_MAX_BYTES: usize = 64 * 1024 * 1024;
-/// The most keys that one range returned.
+/// The most keys that one range returns under the rules of release 0.1.0.
 const RANGE_MAX_KEYS: u64 = 10_000;
-/// The overhead that each returned key added to the bytes of a read.
+/// Bytes that release 0.1.0 charged to the read limit for each returned key, besides the key and its value.
 const KV_OVERHEAD_BYTES: usize = 64;
 
-/// What a transaction may still do.
+/// How much a transaction of release 0.1.0 may still read and delete.
 struct Budget {
     read_bytes: usize,
     delete_keys: usize,
@@ -67,8 +67,9 @@ pub(crate) fn apply(applier: &mut Applier<'_>, command: &Command) -> Result<Answ
     Ok(answer)
 }
 
-/// Whether nothing has been written yet, so that release 0.1.0 would be at revision 0. Such a store is represented like an empty
-/// store of the current release, which is at revision 1. That lets a new member apply the old log from its first entry.
+/// Whether nothing has been written yet, so that release 0.1.0 would be at revision 0. Such a store is saved at revision 1, like
+/// an empty store of the current release. A new member starts with the same empty store, so it can apply the old log from its
+/// first entry.
 fn is_unwritten(applier: &Applier<'_>) -> Result<bool, StateError> {
     let (revisions, sessions) = (applier.head.revisions, applier.head.sessions);
     Ok(revisions.current == Revision(1)
@@ -143,7 +144,8 @@ fn holds(tables: &Tables, compare: &Compare) -> Result<bool, StateError> {
     })
 }
 
-/// The keys of a range as far as the budget goes, and whether there are more.
+/// Returns the first keys of `range` that fit into the remaining delete budget, and charges them to it. The flag says whether
+/// the range has more keys.
 fn keys_to_delete(
     tables: &Tables,
     range: &KeyRange,
@@ -152,7 +154,7 @@ fn keys_to_delete(
     let mut keys = Vec::new();
     let mut more = false;
     read::visit_live(tables, range, |key, live| {
-        // That release counted a key's whole row: its checksum, header and value too.
+        // Release 0.1.0 charged a deleted key's whole row to the budget: the key, checksum, header and value.
         let header_bytes = postcard::experimental::serialized_size(&live).expect("a header encodes");
         let bytes = key.len() + size_of::<u32>() + header_bytes + read::value(tables, key, &live)?.len();
         more = budget.delete_keys == 0 || bytes > budget.delete_bytes;

@@ -36,7 +36,7 @@ pub(crate) struct Command {
 }
 
 impl Command {
-    /// Decodes a log entry of that release. Returns `None` for an entry of a later one.
+    /// Decodes a log entry that release 0.1.0 wrote. Returns `None` for an entry from a later release.
     pub(crate) fn decode(proposal: &Proposal) -> Result<Option<Self>, DecodeRequestError> {
         let Some((&COMMAND_VERSION, encoded)) = proposal.0.split_first() else { return Ok(None) };
         record::decode(encoded)
@@ -90,7 +90,7 @@ pub(crate) enum CompareTarget {
     ModRevision(u64),
 }
 
-/// An operation of an old transaction. That release had no leases, so `_lease` was only reserved.
+/// An operation in a transaction of release 0.1.0. That release had no leases, so `_lease` is an unused placeholder in the encoding.
 #[derive(Debug, Deserialize)]
 pub(crate) enum TxnOp {
     Put { key: Bytes, value: Bytes, _lease: u64 },
@@ -145,8 +145,8 @@ pub(crate) enum MemberOp {
     RevokeTicket { id: [u8; 8] },
 }
 
-/// A reply in the format in which release 0.1.0 stored it in a client's session. The errors that a session could store have the
-/// same encoding in the current release.
+/// A reply in the format in which release 0.1.0 stored it in a client's session. Errors need no such type, because those that a
+/// session could store have the same encoding in the current release.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct WriteReply {
     pub(crate) revision: Revision,
@@ -156,7 +156,7 @@ pub(crate) struct WriteReply {
 }
 
 impl WriteReply {
-    /// The reply to a command that is no transaction.
+    /// Builds a reply without operation results, for a command other than a transaction.
     pub(crate) fn at(revision: Revision, succeeded: bool) -> Self {
         Self { revision, succeeded, results: Vec::new(), replayed: false }
     }

@@ -4,9 +4,9 @@
 //! records, a bounded number at a time. The revision of the last dropped record became the oldest readable revision.
 //!
 //! # Invariants
-//! The state's purge position marks the last purged change. The changes after it are exactly those that would still have an undo
-//! record in release 0.1.0. A purged change keeps its row only if it set a key, and that row has no link to the key's previous
-//! change.
+//! - The state's purge position marks the last purged change. The changes after it are exactly those that would still have an
+//!   undo record in release 0.1.0.
+//! - A purged change keeps its row only if it set a key. That row has no link to the key's previous change.
 
 use std::ops::Bound;
 
@@ -20,7 +20,7 @@ use crate::mvcc::head;
 use crate::mvcc::table::Table;
 use crate::mvcc::tables::Tables;
 
-/// The most changes whose history one compaction command of release 0.1.0 dropped.
+/// The most changes that one compaction command of release 0.1.0 purges from the history.
 const STEP_MAX_RECORDS: usize = 1_000;
 
 /// Does one step of a compaction. The reply says whether the compaction is complete.
@@ -58,7 +58,9 @@ pub(crate) fn forget_all(applier: &mut Applier<'_>) -> Result<(), StateError> {
     Ok(())
 }
 
-/// The change up to which the history counts as purged, if `oldest` is the first change that is still in the history.
+/// Computes the purge position, which is the ID of the last change that counts as purged. `oldest` is the first change that is
+/// still in the history. The position is just before `oldest` if that is in the revision `compacted`, and otherwise at the end
+/// of that revision. Returns `None` if nothing is compacted.
 pub(crate) fn purge_position(compacted: Revision, oldest: Option<ChangeId>) -> Option<ChangeId> {
     let inside = oldest.filter(|oldest| oldest.revision == compacted);
     let sub = inside.map_or(u32::MAX, |oldest| oldest.sub.saturating_sub(1));

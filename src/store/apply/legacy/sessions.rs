@@ -1,8 +1,8 @@
 //! Applies writes that release 0.1.0 logged with a session, which keeps a retried write from being applied twice.
 //!
-//! The current rules apply, except that the limit on stored replies counts their lengths in the encoding of 0.1.0. That total
-//! decided which sessions were forgotten, and so which later writes were refused. The total is kept in its own row of the table
-//! `meta`.
+//! The current session rules apply, with one exception: the size limit on stored replies counts their lengths in the encoding of
+//! 0.1.0. In that release this total decided which sessions were forgotten, and so which later writes were refused. Applying its
+//! log must give the same results. The total is kept in its own row of the table `meta`.
 
 use std::ops::Bound;
 
@@ -16,8 +16,8 @@ use crate::mvcc::table::Table;
 use crate::mvcc::tables::Tables;
 use crate::mvcc::{encoding, head};
 
-/// The key of the row with the length of all stored replies in the old encoding. The row is absent until a
-/// session is stored.
+/// The key of the `meta` row that holds the total length of all sessions' stored replies, in the encoding of release 0.1.0. The
+/// row is absent until a session is stored.
 pub(crate) const REPLY_BYTES: &[u8] = b"legacy_reply_bytes";
 
 const SESSIONS_MAX_COUNT: u64 = 10_000;
@@ -51,8 +51,8 @@ pub(crate) fn run_once(
     let answer = run(applier)?;
     applier.store_session(&session.id, session.sequence, revision_before, &answer);
     applier.tables.put_header(Table::Meta, REPLY_BYTES, &(bytes + old_length(&answer)));
-    // `first_stamp` is where the search for the least recently used session begins. The migration of 0.1.0's data sets it to
-    // that session's stamp, and applying the log must produce the same rows as the migration.
+    // Set `first_stamp`, where the search for the least recently used session begins, to exactly that session's position. The
+    // migration of 0.1.0's data does the same, and applying the log must produce the same rows as the migration.
     applier.head.sessions.first_stamp = oldest(applier)?.0;
     Ok(answer)
 }

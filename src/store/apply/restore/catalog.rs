@@ -1,10 +1,10 @@
-//! Restores the catalog of a backup: leases without keys, users, roles and clients.
+//! Restores the catalog of a backup, which holds its users, roles, clients and leases, including leases that have no keys.
 //!
 //! # Invariants
-//! - A restore takes no credential and no permission away. The store's users, roles and clients stay as they are, and
-//!   those of the backup are added if their names are free. A user that an import left without a password gets the backup's.
+//! - A restore removes no credential and no permission. The store's users, roles and clients stay as they are, and those of the
+//!   backup are added if their names are free. A user that an import left without a password gets the password from the backup.
 //! - A restore never disables authentication, and enables it only if the user root has the role root and can log in.
-//! - The catalog takes effect with the commit, so the keys are never readable without it.
+//! - The catalog takes effect in the same commit as the keys, so the keys are never readable without the catalog's access rules.
 
 use std::ops::Bound;
 
@@ -30,11 +30,11 @@ use crate::mvcc::tables::RowBounds;
 const STAGED: &[u8] = b"restoring_auth/";
 const ALL_STAGED: RowBounds<'static> = (Bound::Included(STAGED), Bound::Excluded(b"restoring_auth0"));
 
-/// The most names that a restore's report lists of the users, roles and clients that were not restored. That many fill a few
+/// A restore's report names at most this many of the users, roles and clients that were skipped. That many names fill a few
 /// lines of a terminal.
 const SKIPPED_NAMES_MAX_COUNT: usize = 20;
 
-/// A key of [`Table::Auth`] with its encoded message.
+/// A row of [`Table::Auth`]: its key, and the encoded user, role or client.
 type AuthRow = (Vec<u8>, Vec<u8>);
 
 impl Applier<'_> {
@@ -73,7 +73,7 @@ impl Applier<'_> {
     fn stage_auth(&mut self, part: &BackupCatalog) {
         let users = part.users.iter().map(|user| {
             let mut user = user.clone();
-            // The roles must be sorted, because changes of a user find them by binary search.
+            // Sort the user's roles, because granting and revoking a role look it up by binary search.
             user.roles.sort_unstable();
             user.roles.dedup();
             (user_key(&String::from_utf8_lossy(&user.name)), user.encode_to_vec())
@@ -112,7 +112,8 @@ impl Applier<'_> {
         self.take_staged_auth().map(|_| true)
     }
 
-    /// Adds the backup's users, roles and clients, and may enable authentication. The keys and leases are already committed.
+    /// Adds the backup's users, roles and clients, and returns the restore's report. It enables authentication if the backup had
+    /// it enabled and the root user can log in. The keys and leases must already be committed.
     pub(super) fn commit_catalog(
         &mut self,
         restoring: &Restoring,

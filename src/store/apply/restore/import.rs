@@ -26,11 +26,14 @@ use crate::mvcc::head::{self, Import, RestoredCatalog, Restoring, StagedCatalog}
 use crate::mvcc::read;
 use crate::mvcc::table::Table;
 
-/// Changes that are copied from the source store are numbered from this sub-revision on. No client's write has this many
-/// changes, so a key's sub-revision shows whether the import or a client wrote it. It must stay stable.
+/// Changes that an import copies from the source store get sub-revisions (positions within a revision) from this number upwards.
+/// No client's write has this many changes, so a key's sub-revision shows whether the import or a client wrote it. It must stay
+/// stable.
 const FIRST_MIRRORED_SUB: u32 = 1 << 31;
 
-/// Whether the restored store may take the backup's revision as its own, instead of jumping to a much higher one.
+/// Whether the restored store may continue from the backup's revision, instead of jumping to a much higher one. The restore must
+/// have asked for that while the store was empty, and every key must have kept its revision. The store must also be below the
+/// backup's revision, or at it if the backup has no keys.
 pub(super) fn may_continue(restoring: &Restoring, catalog: &StagedCatalog) -> bool {
     let is_unused = |own: Revision| {
         own < restoring.backup_revision || (own == restoring.backup_revision && restoring.staged.keys == 0)
@@ -39,8 +42,9 @@ pub(super) fn may_continue(restoring: &Restoring, catalog: &StagedCatalog) -> bo
 }
 
 impl Applier<'_> {
-    /// Whether a restored key may keep the `mod_revision` that it has in the backup. This store is empty now, but its history
-    /// must also prove that it did not hold the key at that revision or later.
+    /// Whether a restored key may keep the `mod_revision` that it has in the backup. That is allowed only if this store's
+    /// history proves that the key was absent here from that revision on. This store is empty now, so the check looks at the
+    /// key's last deletion. A compacted revision proves nothing.
     pub(super) fn may_keep_revision(&self, row: &BackupRow<'_>) -> Result<bool, StateError> {
         if row.mod_revision <= self.head.revisions.compacted {
             return Ok(false);
@@ -87,8 +91,8 @@ impl Applier<'_> {
     }
 
     /// Checks a batch of the source store's changes before any is applied. Returns `None` if a client has changed one of their
-    /// keys in this store. Otherwise it returns an unused, much higher revision, to which the caller moves the store if the
-    /// source's revisions cannot be kept.
+    /// keys in this store. Otherwise it returns a fallback revision, far above any in use. The caller moves the store to it if
+    /// the source's revisions cannot be kept.
     fn check_mirrored(&self, import: Import, events: &[Event]) -> Result<Option<Revision>, Failure> {
         let mut newest = self.head.revisions.current;
         let mut seen = BTreeSet::new();

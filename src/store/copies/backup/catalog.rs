@@ -1,7 +1,7 @@
-//! The catalog of a backup in its file: the leases, users, roles and clients.
+//! Encodes and decodes a backup's catalog: its leases, users, roles and clients.
 //!
-//! It follows the file's start, as its length (u32), its CRC32C (u32) and the message [`BackupCatalog`].
-//! The key for users' tokens is never in a backup.
+//! The catalog follows the file's magic bytes and format number. It consists of its length (u32), its CRC32C (u32) and the
+//! message [`BackupCatalog`]. The secret key for users' login tokens is never in a backup.
 
 use std::io::{self, Write};
 
@@ -65,7 +65,8 @@ pub(super) fn write(out: &mut impl Write, catalog: &BackupCatalog) -> io::Result
     out.write_all(&encoded)
 }
 
-/// The catalog's length in the file. `first` must hold at least the catalog's first four bytes.
+/// Reads how many bytes the catalog takes in the file, including its length and checksum fields. `first` must hold at least the
+/// catalog's first four bytes.
 pub(super) fn length(first: &[u8]) -> Result<usize, BlockError> {
     match u32::from_le_bytes(*first.first_chunk().ok_or(BlockError::Truncated)?) as usize {
         length if length <= CATALOG_MAX_BYTES => Ok(BLOCK_HEAD_BYTES + length),

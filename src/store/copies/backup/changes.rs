@@ -40,7 +40,8 @@ const DELETE: u8 = 3;
 const CATALOG: u8 = 4;
 const END: u8 = 5;
 
-/// A revision, and a time at which it was the cluster's newest. Positions are ordered by revision first.
+/// A point in the cluster's history: a revision, and a time at which that revision was the newest. Positions are ordered by
+/// revision, then by time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position {
     pub revision: Revision,
@@ -81,8 +82,8 @@ pub struct ChainId {
     /// The position of the full backup.
     pub base: Position,
     pub cluster_id: ClusterId,
-    /// A random number that distinguishes chains with the same base. A cluster's history can fork, so two different backups of
-    /// it can have the same revision and time.
+    /// A random number that distinguishes chains whose full backups have the same revision and time. That can happen for
+    /// different data, because a cluster's history can fork.
     pub tag: u32,
 }
 
@@ -197,8 +198,8 @@ pub struct ChangeWriter<W> {
 }
 
 impl<W: Write> ChangeWriter<W> {
-    /// Writes the header. `from` is the position after which this file's changes begin: that of the chain's full backup, or the
-    /// end of one of the chain's stored files.
+    /// Starts a change file by writing its header. The file's changes begin after `from`. That must be the position of the
+    /// chain's full backup, or the end position of a change file that is already stored in the chain.
     pub fn begin(out: W, chain: ChainId, from: Position) -> io::Result<Self> {
         let ChainId { base, cluster_id, tag } = chain;
         let header =
@@ -207,8 +208,8 @@ impl<W: Write> ChangeWriter<W> {
         Ok(Self { chunks, sequence: Sequence::after(from), row: Vec::new() })
     }
 
-    /// Begins the next revision, all of whose changes must go into this file. If necessary, the time in `at` is raised so that
-    /// it is after the file's start and not before the previous revision's time.
+    /// Starts the revision `at`, to which the following puts and deletes belong. All of its changes must go into this file. Its
+    /// time is raised if needed, to be after the file's start time and no earlier than the previous revision's.
     pub fn revision(&mut self, at: Position) -> io::Result<()> {
         self.push(ChangeRow::Revision(self.raised(at)))
     }
@@ -223,8 +224,10 @@ impl<W: Write> ChangeWriter<W> {
         self.push(ChangeRow::Delete(key))
     }
 
-    /// Ends the file at `to`. The caller passes all leases, users, roles and clients in `catalog` if any may have changed.
-    /// Returns `to`, with its time raised if that was too early to follow the file's start and revisions.
+    /// Finishes the file, and returns its end position. That is `to`, with its time raised if needed, to be after the file's
+    /// start time and no earlier than the last revision's.
+    ///
+    /// The caller passes all leases, users, roles and clients in `catalog` if any of them may have changed.
     pub fn finish(&mut self, to: Position, catalog: Option<&BackupCatalog>) -> io::Result<Position> {
         if let Some(catalog) = catalog {
             catalog.validate().map_err(invalid)?;
@@ -261,7 +264,7 @@ fn invalid(reason: String) -> io::Error {
 /// Why a change file cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ChangeError {
-    /// The input failed.
+    /// Reading the file failed with an I/O error.
     #[error(transparent)]
     Io(io::Error),
     /// The bytes are not an intact change file of a known format.
@@ -335,7 +338,8 @@ impl<R: Read> ChangeReader<R> {
         Ok(Some(row))
     }
 
-    /// The catalog of a file that was read to its end, if it has one.
+    /// Returns the leases, users, roles and clients that the file holds, or `None` if it has no catalog. The file must have been
+    /// read to its end.
     pub fn into_catalog(self) -> Option<BackupCatalog> {
         self.catalog
     }

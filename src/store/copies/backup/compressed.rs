@@ -46,14 +46,15 @@ struct StoredRow<'c> {
     value: &'c [u8],
 }
 
-/// Writes the chunks of a backup.
+/// Writes a backup's rows as chunks of format 4, with shared key prefixes and compressed values.
 pub(super) struct CompressedChunks<W> {
     chunks: ChunkWriter<W>,
-    /// Whether keys and plain values are compressed. A value that is stored compressed is copied either way.
+    /// Whether to leave out shared key prefixes and to compress plain values. A value that is already compressed is copied as it
+    /// is in either case.
     compresses: bool,
     /// The last key that was written to the current chunk.
     last_key: Vec<u8>,
-    /// The length of the current chunk's rows when they are expanded.
+    /// The length of the current chunk's rows once they are decompressed.
     expanded_bytes: usize,
 }
 

@@ -25,10 +25,11 @@ use crate::files::format::legacy_backup;
 // The first bytes of every backup. They must stay stable.
 pub(super) const MAGIC: Magic = *b"ASPENBAK";
 
-/// The newest format, which is compressed. A change of the layout needs a new number.
+/// The number of the newest backup format, which is compressed. A change of the layout needs a new number.
 pub const VERSION: u32 = 4;
 
-/// The last format with plain rows, and the first with a catalog. Releases 0.1.2 and 0.1.3 read it.
+/// The newest backup format with uncompressed rows. It is also the first with a catalog of leases, users, roles and clients.
+/// Releases 0.1.2 and 0.1.3 can read it.
 pub const PLAIN_VERSION: u32 = 3;
 
 /// The header of a backup. Its layout must stay stable.
@@ -94,9 +95,11 @@ pub struct BackupDecoder {
     catalog: Option<BackupCatalog>,
     /// The layout of the rows. In format 1 it is unknown until the first chunk.
     layout: Option<Layout>,
-    /// The totals of the chunks as the file stores them.
+    /// The running key count, chunk count and checksum of the chunks as the file stores them. They are compared with the file's
+    /// trailer.
     totals: Totals,
-    /// The totals of the chunks after their conversion to plain rows.
+    /// The running key count, chunk count and checksum of the chunks after their conversion to uncompressed rows. `Decoded::End`
+    /// returns them.
     returned: Totals,
     last_key: Vec<u8>,
     /// The bytes that were decoded so far.
@@ -150,7 +153,8 @@ impl BackupDecoder {
         self.decode_block(header, &part).map(Some)
     }
 
-    /// The catalog, once the header was returned. Backups of formats 1 and 2 have none.
+    /// The backup's leases, users, roles and clients. It is `None` until `next_part` has returned the header, and always for
+    /// formats 1 and 2, which have no catalog.
     pub fn catalog(&self) -> Option<&BackupCatalog> {
         self.catalog.as_ref()
     }
@@ -178,7 +182,7 @@ impl BackupDecoder {
         etcd_padding(self.length) + ETCD_CHECKSUM_BYTES
     }
 
-    /// The length of the next part, if all of its bytes have arrived.
+    /// The length of the backup's next part (header, chunk or trailer), or `None` if not all of its bytes have arrived.
     fn next_length(&self) -> Result<Option<usize>, BackupError> {
         let (part, before) = match self.header {
             Some(_) => (Part::Chunk(self.totals.chunks), 0),
@@ -229,7 +233,7 @@ impl BackupDecoder {
         Ok(Decoded::Chunk { number, checksum, keys, rows: rows.into() })
     }
 
-    /// The plain rows of a chunk, and their checksum.
+    /// Converts a chunk's rows from the file's layout to the uncompressed layout of format 3, and returns them with their checksum.
     fn plain_rows(&mut self, checksum: u32, rows: Vec<u8>) -> Result<(u32, Vec<u8>), String> {
         let detect = || if legacy_backup::is_old_chunk(&rows) { Layout::Old } else { Layout::Plain };
         let plain = match self.layout.get_or_insert_with(detect) {

@@ -1,7 +1,8 @@
-//! Converts a backup to an older format while it is sent, so that a member's disk never holds expanded values.
+//! Converts a backup to an older, uncompressed format while it is sent, so that a member's disk never has to hold the
+//! decompressed values.
 //!
 //! # Invariants
-//! One chunk is expanded at a time, when the receiver asks for it, and on a thread that runs no tasks.
+//! One chunk is decompressed at a time, on a blocking thread, and only when the receiver asks for it.
 
 use std::{io, iter, mem};
 

@@ -1,7 +1,7 @@
-//! A backup of the keys of an earlier revision.
+//! Writes a backup of the keys as they were at an earlier revision.
 //!
-//! Leases, users and roles have no history, so the backup has the current ones. A lease that has ended since
-//! is stored with its keys, with a time to live of [`UNRECORDED_LEASE_TTL_S`].
+//! Leases, users and roles have no history, so the backup has the current ones. If a key's lease has ended since that revision,
+//! the key is stored with that lease and a time to live of [`UNRECORDED_LEASE_TTL_S`].
 
 use std::collections::BTreeSet;
 use std::io::{self, Write};
@@ -18,8 +18,9 @@ use crate::mvcc::leases;
 use crate::mvcc::listing::Scan;
 use crate::mvcc::tables::Tables;
 
-/// The time to live that a backup of an earlier revision gives to a lease that has ended since, and whose real time to live is
-/// no longer known. A holder that is still running renews the lease within this time.
+/// The time to live that a backup records for a lease whose real one is no longer known. This happens in a backup of an earlier
+/// revision, if the lease has ended since. After a restore, this is enough time for a holder that is still running to renew the
+/// lease.
 pub const UNRECORDED_LEASE_TTL_S: u64 = 60;
 
 /// Writes a backup of the keys as they were at `revision`. It scans them twice, first to count them for the header.
@@ -48,8 +49,8 @@ pub(super) fn write_at(
     writer.finish()
 }
 
-/// Limits the leases of a backup to `max_count`, by dropping from `present` (the store's current leases) some that no key in the
-/// backup uses. `kept` holds the IDs of the leases that those keys use, which are never dropped.
+/// Drops unused leases from `present`, the store's current leases, so that the backup has at most `max_count` leases. `kept`
+/// holds the IDs of the leases that the backup's keys use. Those count towards the limit, and are never dropped.
 fn limit_leases(present: &mut Vec<BackupLease>, mut kept: BTreeSet<i64>, max_count: u64) {
     present.retain(|lease| {
         if (kept.len() as u64) < max_count {
@@ -59,7 +60,8 @@ fn limit_leases(present: &mut Vec<BackupLease>, mut kept: BTreeSet<i64>, max_cou
     });
 }
 
-/// Visits the keys of the backup in order, each with the time to live of its lease in seconds.
+/// Calls `visit` for each key that existed at `revision`, in key order. The last argument is the time to live of the key's lease
+/// in seconds, or 0 without a lease.
 fn visit_keys(
     tables: &Tables,
     revision: Revision,

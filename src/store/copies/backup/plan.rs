@@ -1,4 +1,4 @@
-//! What a member's backup holds, and how it is written from the state.
+//! `BackupPlan`: the options for a backup, and the function that writes it from a member's state.
 
 use std::io::{self, Write};
 
@@ -12,7 +12,7 @@ use crate::mvcc::head::Head;
 use crate::mvcc::tables::Tables;
 use crate::mvcc::{leases, read};
 
-/// A backup that a member is to write, in format 4.
+/// The options for a backup that a member writes from its state, always in format 4.
 #[derive(Clone, Copy, Debug)]
 pub struct BackupPlan {
     /// Where and when the backup is made.

@@ -1,14 +1,14 @@
-//! Reads the values of a large backup sequentially.
+//! Prefetches the values for a large backup with sequential reads instead of random ones.
 //!
-//! A backup is ordered by key, but values are stored by revision, so each would take a random read. Instead, the rows of a batch
-//! of keys are read by revision, and written to a temporary file in runs that are sorted by key. Each run covers one range of
-//! revisions, so a key's revision says which run has its row next.
+//! A backup is ordered by key, but values are stored by revision, so each value would take a random read. Instead, this module
+//! lists a batch of keys and reads their rows in revision order. It writes the rows to a temporary file in runs, each sorted by
+//! key. Each run covers one range of revisions, so a key's revision tells which run holds its row. The backup then reads every
+//! run front to back.
 //!
 //! # Invariants
-//! - The read-ahead is only a cache. A row that it lacks, or that fails its checksum, is read from the state.
-//!   So the backup has the same bytes with any timing, and a corrupt temporary file never counts as a corrupt
-//!   state.
-//! - Sorting pauses regularly while some keys are read from the state, so the receiver does not time out.
+//! - The read-ahead is only a cache. A row that it lacks, or that fails its checksum, is read from the state. So the backup has
+//!   the same bytes with any timing, and a corrupt temporary file never counts as a corrupt state.
+//! - Sorting pauses regularly, and the backup then sends some keys directly from the state, so that the receiver does not time out.
 //! - The temporary file is deleted before the disk gets too full for writes.
 
 mod runs;
@@ -34,26 +34,26 @@ use crate::mvcc::read::ValueRow;
 use crate::mvcc::table::Table;
 use crate::mvcc::tables::Tables;
 
-/// How long the sorting of rows runs before it pauses to let the backup send data. A disconnected receiver is also not noticed
-/// during this time.
+/// How long the read-ahead sorts rows before it pauses to let the backup send data. This is also how long a disconnected
+/// receiver can go unnoticed.
 const SORT_SLICE: Duration = Duration::from_secs(1);
 
-/// During each pause in sorting, the backup reads this many bytes directly from the state. That is enough to fill a chunk in any
-/// backup format.
+/// During each pause in sorting, the backup reads this many bytes directly from the state. That fills a chunk in any backup
+/// format, so each pause sends something to the receiver.
 const BETWEEN_SLICES_BYTES: usize = 2 * SNAPSHOT_CHUNK_MAX_BYTES;
 
-/// While the keys of a batch are listed, this many rows are scanned between two checks of whether `SORT_SLICE` has passed.
+/// The number of rows that one step scans while it lists a batch's keys. The time limit `SORT_SLICE` is checked after each step.
 const LIST_STEP_ROWS_COUNT: usize = 1024;
 
-/// Bytes of the backup between two checks of the free space.
+/// The disk's free space is checked again each time the backup has written this many bytes.
 const SPACE_CHECK_INTERVAL_BYTES: usize = 8 * 1024 * 1024;
 
 /// The read-ahead needs this much free disk space in addition to what clients' writes need. It is more than the backup writes
 /// between two checks of the free space.
 const SPACE_MARGIN_BYTES: u64 = 64 * 1024 * 1024;
 
-/// The smallest read buffer for each run. With less, reading the runs would be as random as reading the
-/// state.
+/// The smallest useful read buffer for each sorted run in the temporary file. With smaller buffers, reading the runs would cause
+/// as much random I/O as reading the state, so the read-ahead is not used.
 const RUN_BUFFER_MIN_BYTES: u64 = 8 * 1024;
 
 /// The read-ahead is used only if the state's file has at most this many bytes per key. Above that, values are long or far
@@ -64,7 +64,8 @@ const FILE_BYTES_PER_KEY_MAX: u64 = 32 * 1024;
 /// the list of a batch's keys, and later the read buffers of the runs.
 const RUN_MEMORY_DIVISOR: usize = 4;
 
-/// The bytes of memory for sorting the rows of a backup. Returns `None` if sorting would save no random reads at this state's size.
+/// Returns how many bytes of memory a backup's read-ahead should use, given the state's file size, key count and cache size.
+/// Returns `None` if a read-ahead would save no random reads.
 pub(crate) fn memory_bytes_for(file_bytes: u64, keys: u64, cache_bytes: usize) -> Option<usize> {
     let [least, most] = [0, AMPLE_BYTES].map(|limit| MemorySizes::within(limit).cache_bytes / 2);
     let memory_bytes = (cache_bytes / 2).clamp(least, most);
@@ -75,21 +76,21 @@ pub(crate) fn memory_bytes_for(file_bytes: u64, keys: u64, cache_bytes: usize) -
     is_worthwhile.then_some(memory_bytes)
 }
 
-/// Reads the values of one backup ahead of its writer.
+/// Prefetches the values for one backup, one batch of keys at a time, and sorts them into key order in a temporary file.
 pub(crate) struct ReadAhead {
     runs: Runs,
     /// Returns whether the disk still has enough space for clients' writes if the backup takes the given number of further bytes.
     fits: Box<dyn Fn(u64) -> bool + Send>,
     memory_bytes: usize,
     slice: Duration,
-    /// The scan that lists the keys of the current batch. It is `None` once the batch is complete.
+    /// The scan that lists the keys of the current batch. It is `None` once they are all listed.
     scan: Option<Scan>,
     listed_count: u32,
     /// The keys of the batch whose rows have not been read for sorting yet.
     wanted: Vec<Wanted>,
     /// The position in the batch of the key that the backup needs next.
     next_rank: u32,
-    /// The bytes that are still to be read directly from the state before sorting continues.
+    /// How many more bytes the backup reads directly from the state in the current pause of sorting. Sorting resumes at zero.
     unsorted_left_bytes: usize,
     /// The bytes that the backup has written since the free space was checked.
     unchecked_bytes: usize,
@@ -126,8 +127,10 @@ impl ReadAhead {
         }
     }
 
-    /// Returns the stored row of `key` if it was read ahead. The row's checksum is not verified yet. The caller must pass every
-    /// key that exists at `revision`, in order, and stop after an error.
+    /// Returns the stored row of `key` if it was read ahead, or `None` if the caller must read it from the state. The row's
+    /// checksum is not verified yet. This call also does the prefetching, for up to `SORT_SLICE` at a time.
+    ///
+    /// The caller must pass every key that exists at `revision`, in order, and stop after an error.
     pub(super) fn next(
         &mut self,
         tables: &Tables,
@@ -157,7 +160,8 @@ impl ReadAhead {
         Ok(self.runs.take(live.changed, rank, self.batch_bytes())?.map(ValueRow::from))
     }
 
-    /// Counts the bytes of a row that went into the backup.
+    /// Records that the backup has written a row of `bytes` bytes. The count decides when sorting resumes, and when the free
+    /// disk space is checked.
     pub(super) fn count_written(&mut self, bytes: usize) {
         self.unsorted_left_bytes = self.unsorted_left_bytes.saturating_sub(bytes);
         self.unchecked_bytes += bytes;

@@ -1,7 +1,7 @@
 //! The uncompressed encoding of one key and its value, as used in backups of formats 2 and 3 and in the chunks of a restore.
 //!
-//! A row is key length (u32), key, revision of creation (u64), revision of the last change (u64), version (u64), lease (u64) and
-//! its time to live in seconds (u64), value length (u32) and value. Numbers are little-endian.
+//! A row has these fields, with little-endian numbers: key length (u32), key, create revision (u64), mod revision (u64), version
+//! (u64), lease ID (u64), the lease's time to live in seconds (u64), value length (u32), value.
 
 use aspen_model::{Request, Revision, limits};
 
@@ -52,7 +52,7 @@ impl RowLimits {
     }
 }
 
-/// A key in a backup.
+/// A key in a backup, with its value, revisions, version and lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BackupRow<'c> {
     pub key: &'c [u8],
@@ -67,12 +67,12 @@ pub struct BackupRow<'c> {
 }
 
 impl<'c> BackupRow<'c> {
-    /// The length of its encoding.
+    /// The length of this row's encoding, in bytes.
     pub fn bytes(&self) -> usize {
         ROW_NUMBERS_BYTES + self.key.len() + self.value.len()
     }
 
-    /// Appends its encoding, which [`rows_of`] reads.
+    /// Appends this row's encoding to `chunk`. [`rows_of`] decodes it again.
     pub fn encode(&self, chunk: &mut Vec<u8>) {
         blocks::push_bytes(chunk, self.key);
         let revisions = [self.create_revision.0, self.mod_revision.0, self.version];
@@ -112,7 +112,7 @@ impl<'c> BackupRow<'c> {
         if (self.lease == 0) != (self.lease_ttl_s == 0) || self.lease_ttl_s > longest {
             return Err(format!("the lease {:x} of {key} lasts for {} s", self.lease, self.lease_ttl_s));
         }
-        // The version needs an upper limit, because each later write increments it.
+        // Limit the key's version, so that it cannot overflow when later writes increment it.
         let version = 1..=limits::BACKUP_REVISION_MAX;
         if !version.contains(&self.version) || created.0 == 0 || created > changed || changed > revision {
             return Err(format!(
@@ -130,12 +130,14 @@ pub(crate) fn take_row<'c>(rows: &mut &'c [u8]) -> Result<BackupRow<'c>, String>
     BackupRow::take(rows)
 }
 
-/// The rows of a [`super::Decoded::Chunk`], which the decoder has checked.
+/// Iterates over the rows of a [`super::Decoded::Chunk`]. It reports no errors and stops at a malformed row, because the decoder
+/// has already checked the chunk.
 pub fn rows_of(mut rows: &[u8]) -> impl Iterator<Item = BackupRow<'_>> {
     std::iter::from_fn(move || BackupRow::take(&mut rows).ok())
 }
 
-/// Decodes and checks all rows of a chunk that follows the key `last` in a backup of `revision`.
+/// Decodes and validates the rows of one backup chunk. Their keys must ascend and come after `last`. No row may be newer than
+/// the backup's `revision`, or exceed the size limits `most`.
 pub(crate) fn take_rows<'c>(
     mut rows: &'c [u8],
     last: &[u8],

@@ -1,4 +1,5 @@
-//! Writes a backup key by key: to a file, or as the chunks of a restore. It refuses what the decoder would refuse.
+//! Writes a backup key by key: to a file, or as the chunks of a restore. It validates the rows as the decoder does, so it never
+//! writes a backup that the decoder would refuse.
 
 use std::fmt::Display;
 use std::io::{self, Write};
@@ -81,7 +82,7 @@ impl<W: Write> StateWriter<W> {
         })
     }
 
-    /// Adds the next key of the revision.
+    /// Adds a key to the backup, with its value from the read-ahead or else from `tables`. Keys must be added in ascending order.
     pub(super) fn push(
         &mut self,
         tables: &Tables,
@@ -157,7 +158,7 @@ impl<W: Write> BackupWriter<W> {
     /// Writes the start of a backup file, which is everything before the keys.
     ///
     /// # Errors
-    /// The I/O errors of `out`, and `InvalidData` if no store could hold the catalog.
+    /// The I/O errors of `out`, and `InvalidData` if the catalog is invalid or too large.
     pub fn begin(out: W, header: BackupHeader, catalog: &BackupCatalog) -> io::Result<Self> {
         Self::begin_as(out, PLAIN_VERSION, header, catalog)
     }
@@ -175,10 +176,10 @@ impl<W: Write> BackupWriter<W> {
         Ok(Self { chunks, rows: Rows::at(header.revision), declared_keys: header.keys })
     }
 
-    /// Adds a key, which must be above the last one.
+    /// Adds a key, which must sort after the previous one.
     ///
     /// # Errors
-    /// Those of the output, and `InvalidData` for a key that no store can hold.
+    /// The I/O errors of the underlying writer, and `InvalidData` if the row is out of order, invalid or too large.
     pub fn push(&mut self, row: &BackupRow<'_>) -> io::Result<()> {
         self.rows.add(row).map_err(invalid)?;
         self.chunks.push(row.bytes(), |chunk| row.encode(chunk))
@@ -206,7 +207,7 @@ fn invalid(reason: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, reason)
 }
 
-/// Turns keys into the steps of a restore, without a file in between.
+/// Packs keys into chunks, and returns them as the steps of a restore, without writing a backup file.
 pub struct ChunkSteps {
     id: RestoreId,
     rows: Rows,
@@ -215,16 +216,16 @@ pub struct ChunkSteps {
 }
 
 impl ChunkSteps {
-    /// Starts the chunks of the restore `id`, whose backup holds `revision`.
+    /// Creates the builder for the restore `id`. `revision` is the revision at which the keys were read, so no key may be newer.
     pub fn new(id: RestoreId, revision: Revision) -> Self {
         Self { id, rows: Rows::at(revision), chunk: Vec::new(), totals: Totals::default() }
     }
 
     /// Adds a key, which must sort after the previous one. If the key does not fit into the current chunk, that chunk is
-    /// returned as a restore step.
+    /// returned as a restore step, and the key begins the next chunk.
     ///
     /// # Errors
-    /// A message, if no store can hold the key.
+    /// A message, if the row is out of order, invalid or too large.
     pub fn push(&mut self, row: &BackupRow<'_>) -> Result<Option<RestoreStep>, String> {
         self.rows.add(row)?;
         let full = if self.chunk.len() + row.bytes() > SNAPSHOT_CHUNK_MAX_BYTES { self.take() } else { None };

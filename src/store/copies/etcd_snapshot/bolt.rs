@@ -34,7 +34,7 @@ pub(super) const HEADER_BYTES: usize = 16;
 const ELEMENT_BYTES: usize = 16;
 const BUCKET_BYTES: u32 = 16;
 
-/// The pages at the start of a file that hold a [`Meta`].
+/// The number of pages at the start of a file that each hold a [`Meta`].
 const META_PAGES_COUNT: u64 = 2;
 
 /// The header on the first page of a B+ tree node, a meta page or the free list.
@@ -43,7 +43,7 @@ struct Header {
     page: u64,
     kind: u16,
     count: u16,
-    /// The pages that the node takes after its first.
+    /// The number of additional pages that the node takes after its first.
     overflow: u32,
 }
 
@@ -67,7 +67,7 @@ impl Header {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Meta {
     page_bytes: u32,
-    /// The root of the tree of buckets.
+    /// The page number of the root of the B+ tree that lists the buckets.
     root: u64,
     freelist: u64,
     /// The number of pages in use.
@@ -110,7 +110,7 @@ impl Meta {
         })
     }
 
-    /// Sets the checksum of a meta page, which has at least [`Self::BYTES`].
+    /// Computes a meta page's checksum and writes it into `page`, which must be at least [`Self::BYTES`] long.
     pub(super) fn set_checksum(page: &mut [u8]) {
         let (fields, checksum) = page[HEADER_BYTES..Self::BYTES].split_at_mut(56);
         checksum.copy_from_slice(&fnv1a(fields).to_le_bytes());

@@ -33,10 +33,10 @@ pub(super) const AUTH_REVISION: &[u8] = b"authRevision";
 // The bucket for data that only Aspen reads. Users keep exported snapshots, so the names of this bucket and its two keys must
 // stay stable.
 pub(super) const ASPEN: &[u8] = b"aspen";
-/// The key of a `BackupCatalog` that holds Aspen's clients. It also has the user root, and whether authentication was on, as
-/// both were in Aspen before the export adapted them to etcd.
+/// The key of a `BackupCatalog` that holds Aspen's clients, the user `root`, and whether authentication was on. The export may
+/// change the last two in etcd's own buckets, so this keeps their original values.
 pub(super) const ASPEN_ACCESS: &[u8] = b"access";
-/// A `BackupOrigin` in postcard.
+/// The key of a postcard-encoded `BackupOrigin`, which says where and when the snapshot was exported.
 pub(super) const ASPEN_ORIGIN: &[u8] = b"origin";
 
 /// A lease as etcd stores it. etcd's third field, the remaining time at the last lease checkpoint, is left out, because a
@@ -49,8 +49,8 @@ pub(super) struct Lease {
     pub(super) ttl_s: i64,
 }
 
-/// The key of a change: its revision, `_`, its number in the revision, and `t` for a deletion. Both numbers
-/// are big-endian u64.
+/// The key of a row in etcd's `key` bucket, which has one row per change. It is encoded as the revision, `_`, the change's
+/// number within that revision, and a final `t` if the change is a deletion. Both numbers are big-endian u64.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ChangeKey {
     pub(super) revision: Revision,

@@ -8,7 +8,7 @@ pub enum ReadError {
     /// A file operation failed.
     #[error("cannot read the etcd snapshot: {0}")]
     Io(#[from] io::Error),
-    /// The file is shorter than its database.
+    /// The file is shorter than the database size that its meta page declares.
     #[error("the etcd snapshot is truncated: it has {found} of {expected} bytes")]
     Truncated {
         /// The file's length.
@@ -42,7 +42,7 @@ pub enum ReadError {
 }
 
 impl ReadError {
-    /// What the operator can do.
+    /// Returns advice for the operator on how to resolve this error.
     pub fn hint(&self) -> &'static str {
         match self {
             Self::Io(_) | Self::Truncated { .. } | Self::Checksum => "copy or save the snapshot again",

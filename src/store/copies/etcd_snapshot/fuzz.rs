@@ -11,7 +11,7 @@ use super::reader::{self, CHECKSUM_BYTES, Converted};
 use super::writer::Export;
 use crate::mvcc::tables::Tables;
 
-/// Small pages make small files with deep trees.
+/// The page size of the fuzzer's snapshots. It is small, so that even small files have deep trees.
 const PAGE_BYTES: usize = 512;
 
 /// The backup that a snapshot is converted into.
@@ -22,7 +22,7 @@ pub(crate) fn convert(snapshot: &[u8]) -> Result<(Vec<u8>, Converted), ReadError
     Ok((backup, converted))
 }
 
-/// A snapshot of a state, with its checksum.
+/// Exports the state in `tables` as an etcd snapshot, including the trailing checksum.
 pub(crate) fn export(export: &Export, tables: &Tables) -> Vec<u8> {
     let mut database = Vec::new();
     let page_bytes = u32::try_from(PAGE_BYTES).expect("it is small");

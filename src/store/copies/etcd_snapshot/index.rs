@@ -1,6 +1,7 @@
-//! The newest change of each key, sorted by key. etcd orders its rows by revision, and a backup by key.
+//! An index that finds the newest row of each key in an etcd snapshot, in key order. The conversion needs it because etcd sorts
+//! its rows by revision, while an Aspen backup sorts them by key.
 //!
-//! The index is a redb database in a temporary file, because the names of the keys alone may not fit into memory. Its one
+//! The index is a redb database in a temporary file, because even the keys without their values may not fit into memory. Its one
 //! transaction is never committed.
 
 use std::io;
@@ -10,7 +11,7 @@ use redb::{ReadableTable, ReadableTableMetadata, StorageBackend, Table, TableDef
 use super::bolt::reader::Span;
 use super::error::ReadError;
 
-/// The memory for the index. The rest is in its file.
+/// The size of the index's in-memory cache. Whatever does not fit is kept in the index's temporary file.
 const CACHE_BYTES: usize = 32 * 1024 * 1024;
 
 /// For each key, the offset, the length and the CRC32C of its row in the snapshot.

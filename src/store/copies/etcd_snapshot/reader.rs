@@ -1,10 +1,11 @@
-//! Converts a snapshot of etcd into a backup: the newest revision of each key, the leases, the users and the roles.
+//! Converts an etcd snapshot into an Aspen backup, which gets the newest revision of each key, the leases, the users and the roles.
 //!
-//! It passes over the file three times: for the checksum, to index the keys, and to copy them in the backup's order.
+//! The conversion reads the file three times: to verify the checksum, to index the keys, and to copy them in key order.
 //!
 //! # Invariants
-//! - Nothing but the meta pages is interpreted before the checksum holds.
-//! - The result is valid only if the conversion returns without an error.
+//!
+//! - Only the meta pages are parsed before the checksum has been verified.
+//! - The output is valid only if the conversion returns without an error.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, Write};
@@ -34,18 +35,17 @@ pub const START_BYTES: usize = HEADER_BYTES + MAGIC.len();
 /// The length of the SHA-256 at the end.
 pub(super) const CHECKSUM_BYTES: usize = 32;
 
-/// etcd's tools assume that a file ends with a checksum if its length without the checksum is a multiple of
-/// this.
+/// etcd's tools assume that a file ends with a checksum if its length is a multiple of this number plus `CHECKSUM_BYTES`.
 const SECTOR_BYTES: u64 = 512;
 
 /// Bytes that are hashed at a time.
 const READ_BYTES: u64 = 256 * 1024;
 
-/// The most bytes that are accepted in etcd's bucket of leases, of users or of roles. Such a bucket is read into memory, and an
-/// Aspen backup could not hold a larger one.
+/// The size limit for each of etcd's lease, user and role buckets. These buckets are read into memory, and an Aspen backup could
+/// not hold a larger one.
 const BUCKET_MAX_BYTES: u64 = 32 * 1024 * 1024;
 
-/// What a conversion found.
+/// The outcome of converting an etcd snapshot into a backup.
 #[derive(Clone, Debug, Default)]
 pub struct Converted {
     /// The length of the snapshot.
@@ -54,16 +54,17 @@ pub struct Converted {
     pub warnings: Vec<String>,
 }
 
-/// Whether a file with these first bytes is meant to be a snapshot of etcd.
+/// Whether a file that begins with `start` looks like an etcd snapshot. Only bbolt's magic number is checked.
 pub fn is_snapshot(start: &[u8]) -> bool {
     start.get(HEADER_BYTES..).is_some_and(|meta| meta.starts_with(&MAGIC))
 }
 
-/// Checks all of a snapshot, and writes it to `out` as a backup. `scratch` is an empty file for an index of the keys'
-/// names. `progress` gets the percentage that is done.
+/// Verifies the whole etcd snapshot in `file`, and writes it to `out` as an Aspen backup. `scratch` is an empty file that will
+/// hold a temporary index of the keys. `progress` is called with the percentage that is done.
 ///
 /// # Errors
-/// [`ReadError`]. What was written to `out` until then is no complete backup.
+///
+/// [`ReadError`]. After an error, `out` does not hold a complete backup.
 pub fn to_backup(
     file: File,
     scratch: File,
@@ -154,8 +155,8 @@ impl<R: Read + Seek> Conversion<'_, R> {
             auth_enabled: self.get(buckets::AUTH, buckets::AUTH_ENABLED)?.is_some_and(|flag| *flag == [1]),
         };
         catalog.roles.iter_mut().for_each(|role| self.tidy_permissions(role));
-        // If etcd has used this file, which `CONSISTENT_INDEX` shows, Aspen's own bucket is ignored. That bucket is then out of
-        // date, and could admit a client that was revoked.
+        // Ignore the `aspen` bucket if etcd has used this file, which the presence of `CONSISTENT_INDEX` shows. etcd never
+        // updates that bucket, so it could still list a client that has been revoked.
         if self.get(buckets::META, buckets::CONSISTENT_INDEX)?.is_some() {
             return Ok((catalog, None));
         }
@@ -174,8 +175,9 @@ impl<R: Read + Seek> Conversion<'_, R> {
         Ok((BackupCatalog { keeps_revisions: false, clients, auth_enabled, ..catalog }, Some(origin)))
     }
 
-    /// Drops a role's permissions that grant nothing in etcd, because Aspen treats them differently. It would refuse an empty
-    /// range, and would take an empty key to mean the smallest key.
+    /// Removes the role's permissions that have an empty key or an empty range, adds a warning if there were any, and sorts the
+    /// rest. Such permissions grant nothing in etcd. But Aspen would refuse an empty range, and would take an empty key to mean
+    /// the smallest key.
     fn tidy_permissions(&mut self, role: &mut Role) {
         let permissions = &mut role.key_permission;
         let before = permissions.len();
@@ -268,7 +270,7 @@ impl<R: Read + Seek> Conversion<'_, R> {
         backup.finish().map_err(not_written)
     }
 
-    /// The value of a key in a small bucket.
+    /// Returns the value of `key` in `bucket`. It scans the rows in order, so the bucket should be small.
     fn get(&mut self, bucket: &[u8], key: &[u8]) -> Result<Option<Bytes>, ReadError> {
         let Some(mut rows) = self.database.bucket(bucket)? else { return Ok(None) };
         while let Some(row) = self.database.next(&mut rows)? {

@@ -1,6 +1,6 @@
-//! Writes a state as etcd's database: the keys with their history, the leases, the users and the roles.
+//! Exports Aspen's state as an etcd database: the keys with their history, the leases, the users and the roles.
 //!
-//! The history comes along so that a watch which was open on Aspen resumes on etcd. The caller appends the checksum.
+//! The history is included so that a watch that was open on Aspen can resume on etcd. The caller appends the checksum.
 
 use std::io::{self, Write};
 
@@ -19,16 +19,17 @@ use crate::mvcc::tables::Tables;
 use crate::mvcc::value::open_change;
 use crate::mvcc::{auth, leases, read};
 
-/// bbolt reads the page size from the file, so this one works on every machine.
+/// The page size of exported databases. bbolt reads the page size from the file, so this size works on every machine.
 const PAGE_BYTES: u32 = 4096;
 
-/// Exports a state as an etcd snapshot. It holds the inputs that are not a part of the state.
+/// Exports the state as an etcd snapshot. The fields are the export's inputs that do not come from the state.
 #[derive(Clone)]
 pub struct Export {
     /// Where and when the snapshot is made.
     pub origin: BackupOrigin,
-    /// The bcrypt hash of a password for etcd's user root. It is set if this node restricts access without users, which etcd
-    /// cannot do. If authentication is off in the state, the exported snapshot then has it turned on, with this password.
+    /// The bcrypt hash of a password for etcd's `root` user. It is set if this node restricts access by means other than users,
+    /// which etcd cannot do. If it is set and the state has authentication off, the export turns authentication on and gives
+    /// `root` this password.
     pub root_password: Option<Bytes>,
 }
 
@@ -38,7 +39,8 @@ impl Export {
         Ok(self.write_pages(tables, PAGE_BYTES, io::sink())?.database_bytes())
     }
 
-    /// Writes the database. It reads the state twice, because the first pages depend on the last.
+    /// Writes the exported database to `out`. It reads the state twice, because the meta pages at the start of the file depend
+    /// on all later pages.
     pub(crate) fn write(&self, tables: &Tables, out: impl Write) -> io::Result<()> {
         self.write_with(tables, PAGE_BYTES, out)
     }
@@ -91,7 +93,7 @@ impl Export {
     }
 }
 
-/// Writes all changes that the state holds, and notes the revision of the last.
+/// Writes every change in the state's history to `tree`, and sets `last` to the revision of the last change.
 fn write_changes(tables: &Tables, tree: &mut Tree<'_, impl Write>, last: &mut Revision) -> io::Result<()> {
     for row in tables.all_rows(Table::Changes)? {
         let (key, sealed) = row?;
@@ -108,8 +110,9 @@ fn write_changes(tables: &Tables, tree: &mut Tree<'_, impl Write>, last: &mut Re
     Ok(())
 }
 
-/// Adds a row with an empty key at the `current` revision, if the last change has a lower revision. `etcdutl snapshot restore
-/// --bump-revision` needs this, because it counts from the last row. That command adds such a row itself.
+/// Adds a placeholder row with an empty key at revision `current`, if the last change has a lower revision. `etcdutl snapshot
+/// restore --bump-revision` needs this row, because it bumps the revision of the last row. That command also adds a row of this
+/// kind.
 fn write_jump(current: Revision, last_change: Revision, tree: &mut Tree<'_, impl Write>) -> io::Result<()> {
     if last_change >= current {
         return Ok(());
@@ -117,9 +120,9 @@ fn write_jump(current: Revision, last_change: Revision, tree: &mut Tree<'_, impl
     tree.put(&ChangeKey { revision: current, sub: 0, is_deletion: false }.encode(), &[])
 }
 
-/// Writes the compacted revision. etcd starts at that revision or at the revision of its last change, whichever is higher. If
-/// the state's current revision is above both, it is written as the compacted one. That loses the history, but keeps etcd from
-/// starting at a lower revision.
+/// Writes the compacted revision to etcd's `meta` bucket. etcd starts at the compacted revision or at the revision of its last
+/// change, whichever is higher. If both are below the state's current revision, the current revision is written as the compacted
+/// one. That loses the history, but keeps etcd from starting at a lower revision.
 fn write_compaction(
     revisions: Revisions,
     last_change: Revision,
@@ -139,8 +142,8 @@ fn write_leases(tables: &Tables, tree: &mut Tree<'_, impl Write>) -> io::Result<
         let (key, sealed) = row?;
         let (leases::Lease { ttl_s, is_ending }, _) =
             encoding::verify_and_decode(Table::Leases, &key, &sealed)?;
-        // A revoked lease that still has keys is exported too, because those keys would otherwise never
-        // expire.
+        // A revoked lease that still has keys is exported with a TTL of one second. Without the lease, those keys would never
+        // expire in etcd.
         let ttl_s = if is_ending { 1 } else { ttl_s.cast_signed() };
         tree.put(&key, &Lease { id: leases::lease_id(&key)?, ttl_s }.encode_to_vec())
     })
@@ -163,8 +166,8 @@ fn write_auth(catalog: BackupCatalog, changes: u64, database: &mut Database<impl
     users.sort_unstable_by(|left, right| left.name.cmp(&right.name));
     database.bucket(buckets::USERS, |tree| {
         users.into_iter().try_for_each(|user| {
-            // Set etcd's option `no_password` for a user with an empty password. Aspen refuses password logins if the password
-            // is empty, but etcd goes by this option.
+            // Set etcd's `no_password` option for a user whose password is empty. Aspen refuses password logins for such a user,
+            // but etcd refuses them based on this option.
             let options = Some(UserAddOptions { no_password: user.password.is_empty() });
             tree.put(&user.name.clone(), &User { options, ..user }.encode_to_vec())
         })

@@ -1,11 +1,13 @@
-//! The directory of snapshots, which holds at most one current snapshot, and temporary files.
+//! The snapshot directory, which holds at most one current snapshot, and temporary files.
 //!
-//! A snapshot is written under a temporary name, made durable, and renamed. It must never have its final name before it is
-//! complete. Older snapshots are then unlinked, but a sender keeps its file open. At most one partly received file is kept,
-//! until another transfer begins or a snapshot with at least as many entries exists.
+//! A snapshot is written under a temporary name, synced, and renamed. It must never have its final name before it is complete.
+//! Older snapshots are then unlinked, but one that is being sent stays readable through its open file. At most one partly
+//! received file is kept. It is removed when a transfer of another snapshot begins, or when a snapshot exists that covers at
+//! least as many log entries.
 //!
-//! A durable checkpoint of the state can serve as Raft's snapshot, without any file here. Raft still purges the log up to that
-//! checkpoint. A snapshot file is then written only when another member needs one, and is sent while it is still being written.
+//! A durable checkpoint of the state database can serve as Raft's snapshot, without any file here. Raft still purges the log up
+//! to that checkpoint. A snapshot file is then written only when another member needs one, and is sent while it is still being
+//! written.
 
 use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
@@ -35,8 +37,8 @@ pub(crate) struct SnapshotDir {
     path: PathBuf,
     /// The current snapshot. The lock is never held during I/O, because async tasks take it.
     current: Mutex<Option<(SnapshotMeta, SnapshotData)>>,
-    /// The last checkpoint of the state that served as Raft's snapshot, without a snapshot file. If `current` has a snapshot, it
-    /// is at least as new as this checkpoint.
+    /// The metadata of the last durable checkpoint of the state that served as Raft's snapshot in place of a snapshot file. Any
+    /// snapshot in `current` is at least as new as this checkpoint.
     checkpoint: Mutex<Option<SnapshotMeta>>,
     /// The snapshot that is being written. It is a copy of a durable checkpoint.
     growing: watch::Sender<Option<(SnapshotMeta, SnapshotData)>>,
@@ -46,8 +48,8 @@ pub(crate) struct SnapshotDir {
 }
 
 impl SnapshotDir {
-    /// Opens the directory, makes it if there is none, removes what a crash left, and finds the newest
-    /// snapshot.
+    /// Opens the snapshot directory, creating it if necessary. Removes leftover temporary files, and makes the newest readable
+    /// snapshot the current one.
     pub(crate) fn open(disk: Arc<dyn Disk>, path: PathBuf) -> Result<Self, StorageError> {
         let io = |action| StorageError::io(action, &path);
         disk.create_dir_all(&path).map_err(io("create the snapshot directory"))?;
@@ -94,8 +96,11 @@ impl SnapshotDir {
         self.lock().clone()
     }
 
-    /// Returns the first of these that exists: the current snapshot; the snapshot that is being written, if it is at least as
-    /// new as the checkpoint that serves as Raft's snapshot; or that checkpoint's metadata, without a file.
+    /// Returns the snapshot that Raft should use. In order of preference, that is:
+    ///
+    /// - the current snapshot file;
+    /// - the snapshot file that is being written, if it is at least as new as the checkpoint that serves as Raft's snapshot;
+    /// - that checkpoint's metadata, without a file.
     pub(crate) fn current_or_checkpoint(&self) -> Option<(SnapshotMeta, SnapshotData)> {
         let growing = self.growing.borrow().clone();
         self.current().or_else(|| {
@@ -105,7 +110,8 @@ impl SnapshotDir {
         })
     }
 
-    /// Makes a growing snapshot available to senders while `write` completes it. `write` must not panic.
+    /// Runs `write`, which finishes writing the snapshot in `file`. While it runs, the incomplete snapshot is available for
+    /// sending to peers. `write` must not panic.
     pub(crate) fn while_growing<T>(
         &self,
         meta: SnapshotMeta,
@@ -123,8 +129,9 @@ impl SnapshotDir {
         self.growing.subscribe().wait_for(Option::is_some).await.expect("this directory holds the sender");
     }
 
-    /// Lets a durable checkpoint of the state serve as Raft's snapshot, in place of the current snapshot file, unless that file
-    /// is at least as new. Returns whichever of the two serves afterwards.
+    /// Records a durable checkpoint of the state as Raft's snapshot, and removes the current snapshot file. Does nothing if that
+    /// file is at least as new as the checkpoint. Returns Raft's snapshot after the call, which is either the checkpoint or the
+    /// file.
     pub(crate) fn keep_checkpoint(&self, meta: SnapshotMeta) -> (SnapshotMeta, SnapshotData) {
         let _keeping = self.keeping.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(kept) = self.current().filter(|(kept, _)| kept.last_log_id >= meta.last_log_id) {
@@ -147,13 +154,14 @@ impl SnapshotDir {
         self.path.join(file_name(meta))
     }
 
-    /// An unused path for a file that the next start removes.
+    /// Returns an unused path for a temporary file. Any file left at that path is removed when the node next starts.
     fn temporary_path(&self) -> PathBuf {
         // The padding makes the names sort by age.
         self.path.join(format!("{:020}.{TEMPORARY}", unique_number()))
     }
 
-    /// Lets a write whose changes exceed `threshold_bytes` move them from memory to a temporary file in this directory.
+    /// Returns a `SpillArea`, which a large write uses to move its changes from memory to a temporary file in this directory
+    /// once they exceed `threshold_bytes`.
     pub(crate) fn spill_area(self: &Arc<Self>, threshold_bytes: usize) -> SpillArea {
         let dir = self.clone();
         SpillArea {
@@ -176,7 +184,7 @@ impl SnapshotDir {
         self.transfers.take().await
     }
 
-    /// The transfer to this node that is in progress.
+    /// Returns the progress of the incoming snapshot transfer, if one is running.
     pub(crate) fn receiving(&self) -> Option<Receiving> {
         self.transfers.receiving()
     }
@@ -200,8 +208,8 @@ impl SnapshotDir {
         Ok(TemporaryFile { disk: self.disk.clone(), file, path, outlives_drop: true, turn: Some(turn) })
     }
 
-    /// Makes a snapshot the current one, unless there is a newer one, and returns the current one. The
-    /// snapshot must be complete and durable.
+    /// Makes `data` the current snapshot and removes older ones, unless the current snapshot is newer. Returns the snapshot that
+    /// is current afterwards. `data` must be complete and durable.
     pub(crate) fn make_current(
         &self,
         meta: SnapshotMeta,
@@ -214,8 +222,8 @@ impl SnapshotDir {
             return Ok(kept);
         }
         let path = self.path.join(file_name(&meta));
-        // The open descriptor is kept instead of reopening the file. Closing a descriptor of an unlinked snapshot truncates the
-        // file, so all senders must share a single descriptor.
+        // Reuse the open descriptor instead of reopening the file, so that all senders share one descriptor. Aspen truncates an
+        // unlinked snapshot when it closes a descriptor of it, which would break a sender that reads through another descriptor.
         let file = match data.0.as_ref().and_then(|data| data.temporary.as_ref()) {
             Some(temporary) if temporary.path.parent() == Some(&*self.path) => {
                 self.disk.rename(&temporary.path, &path)?;
@@ -304,7 +312,8 @@ impl TemporaryFile {
         }
     }
 
-    /// Makes what was written durable.
+    /// Syncs the file and returns it as a complete snapshot. Dropping that snapshot deletes the file, unless the file has been
+    /// renamed.
     pub(crate) fn finish(mut self) -> io::Result<SnapshotData> {
         self.outlives_drop = false;
         self.file.sync()?;

@@ -24,9 +24,9 @@ use crate::types::SnapshotMeta;
 // The magic and the version are stored and sent, so they must stay stable.
 const MAGIC: Magic = *b"ASPENSNP";
 const VERSION: u32 = 2;
-/// The format version that release 0.1.1 reads. Its layout is the same as that of `VERSION`. Snapshots get this number while the
-/// cluster version is 1, because members may then run that release. Release 0.1.0 used the same number for different tables, but
-/// the migration deletes its snapshots.
+/// The snapshot format version that release 0.1.1 reads. The layout is the same as for `VERSION`. Snapshots are written with
+/// this number while the cluster version is 1, because some members may then run release 0.1.1. Release 0.1.0 used the same
+/// number for different tables, but the migration from 0.1.0 deletes those snapshots.
 const FIRST_VERSION: u32 = 1;
 
 /// Why bytes are not a usable snapshot.
@@ -64,8 +64,8 @@ impl From<SnapshotError> for io::Error {
     }
 }
 
-/// Writes all rows of a state. It verifies their checksums, order and count, so that corruption does not
-/// spread to the nodes that receive the snapshot.
+/// Writes all rows of the state to `out` as a snapshot, and returns the snapshot's metadata. It verifies the rows' checksums,
+/// order and count, so that corruption does not spread to the nodes that receive the snapshot.
 pub(crate) fn write(tables: &Tables, out: &mut impl Write) -> io::Result<SnapshotMeta> {
     let meta = head::snapshot_meta(tables)?;
     #[cfg(madsim)]
@@ -99,7 +99,7 @@ pub(crate) fn write(tables: &Tables, out: &mut impl Write) -> io::Result<Snapsho
     Ok(meta)
 }
 
-/// Whether a snapshot is of a cluster that may have members of release 0.1.1.
+/// Whether the snapshot has format version `FIRST_VERSION`, which means that its cluster may have members on release 0.1.1.
 pub(crate) fn is_for_first_version(mut input: impl Read) -> Result<bool, SnapshotError> {
     match blocks::read_start(&mut input, MAGIC, FIRST_VERSION) {
         Err(BlockError::Version { .. }) => Ok(false),
@@ -185,7 +185,7 @@ pub(crate) fn read_meta(input: &mut impl Read) -> Result<SnapshotMeta, SnapshotE
     postcard::from_bytes(&header).map_err(|error| malformed(Part::Header, error.to_string()))
 }
 
-/// Refuses a snapshot whose header has other metadata than its sender declared.
+/// Returns an error if `found`, the metadata in a snapshot's header, differs from the metadata that the sender announced.
 pub(crate) fn ensure_same(found: SnapshotMeta, announced: &SnapshotMeta) -> Result<(), SnapshotError> {
     if found == *announced {
         return Ok(());
@@ -193,7 +193,8 @@ pub(crate) fn ensure_same(found: SnapshotMeta, announced: &SnapshotMeta) -> Resu
     Err(SnapshotError::OtherState { found: Box::new(found), announced: Box::new(announced.clone()) })
 }
 
-/// Checks that the last bytes of a snapshot are a trailer, and returns its checksum of all chunks.
+/// Checks that `last`, the final bytes of a snapshot, form a valid trailer. Returns the checksum of all chunks, which the
+/// trailer stores.
 pub(crate) fn checksum_in(last: &[u8; TRAILER_BYTES]) -> Result<u32, SnapshotError> {
     Ok(blocks::check_trailer(last)?.checksum)
 }

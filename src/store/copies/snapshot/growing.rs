@@ -1,9 +1,9 @@
 //! A file for a snapshot or backup that is sent while it is still being written. The file lets writing and sending go at
 //! different speeds.
 //!
-//! The writer holds an old view of the state open, so it must never wait for a receiver. A reader goes at the speed of its
-//! receiver, and waits when it has caught up. If the writer fails, the readers get an error. If no reader is left, writing
-//! stops.
+//! The writer keeps a read view of the state open until it finishes, so it must never wait for a slow receiver. Each reader goes
+//! at the speed of the receiver that it sends to, and waits when it has caught up with the writer. If the writer fails, the
+//! readers get an error. If no reader is left, writing stops.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -23,7 +23,7 @@ pub const SNAPSHOT_PIECE_BYTES: usize = 256 * 1024;
 /// because dirty pages cannot be evicted.
 const EVICT_BYTES: u64 = 2 * STEP_MAX_BYTES as u64;
 
-/// How much is written, and whether that is all.
+/// The writer's progress: how many bytes it has written, and whether it has finished.
 #[derive(Clone, Debug, Default)]
 struct Written {
     bytes: u64,
@@ -75,13 +75,13 @@ impl GrowingFile {
         (GrowingWriter { file: writer, sender }, Self { file, written })
     }
 
-    /// A file that has stopped growing.
+    /// Returns the reading side for a `file` that is already completely written.
     pub(super) fn complete(file: Arc<dyn DiskFile>) -> io::Result<Self> {
         let (_, written) = watch::channel(Written { bytes: file.len()?, ended: Some(Ok(())) });
         Ok(Self { file, written })
     }
 
-    /// Its length so far.
+    /// The number of bytes written to the file so far.
     pub(super) fn len(&self) -> u64 {
         self.written.borrow().bytes
     }
@@ -106,7 +106,8 @@ impl GrowingFile {
         }
     }
 
-    /// The bytes from an offset on. Each chunk is read when it is asked for, off the async threads.
+    /// Streams the file's bytes from `offset` on, waiting for more while the file still grows. Each chunk is read on demand, on
+    /// a blocking thread.
     pub(crate) fn chunks_from(self, offset: u64) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
         futures::stream::try_unfold((self, offset), |(mut growing, offset)| async move {
             let length = growing.bytes_after(offset).await?.min(SNAPSHOT_PIECE_BYTES as u64);
@@ -127,8 +128,8 @@ fn read_chunk(file: &dyn DiskFile, offset: u64, length: u64) -> io::Result<Bytes
     Ok(chunk.freeze())
 }
 
-/// Evicts the bytes before a read at `offset` from the page cache. The file is read only once, and would otherwise push the
-/// state's pages out of that cache.
+/// Evicts already read parts of `file` from the page cache, after a read of `length` bytes at `offset`. Eviction stays at least
+/// `EVICT_BYTES` behind the reader. The file is read only once, and would otherwise push the state's pages out of the cache.
 pub(crate) fn evict_behind(file: &dyn DiskFile, offset: u64, length: u64) {
     let [from, to] = [offset, offset + length].map(|at| (at / EVICT_BYTES).saturating_sub(1) * EVICT_BYTES);
     if from < to {

@@ -1,12 +1,13 @@
-//! The partial file of an incoming snapshot, whose transfer can be interrupted and resumed: how it is named, and which transfer
-//! may write to it.
+//! Names the partial file of an incoming snapshot, and decides which transfer may write to it. The file lets an interrupted
+//! transfer resume.
 //!
-//! The name identifies the snapshot. `00000000000000020001-9f3a01c4-7.partial` is the start of a snapshot that covers 20,001
-//! entries, and whose metadata has the checksum `9f3a01c4`. The last number makes the name unique. If two snapshots with the
-//! same metadata differ, a file that mixes them does not match its trailer, and is discarded.
+//! The name identifies the snapshot. `00000000000000020001-9f3a01c4-7.partial` is the start of a snapshot that covers 20,001 log
+//! entries, and whose metadata has the checksum `9f3a01c4`. The last number makes the name unique. Two snapshots may have the
+//! same metadata but different bytes. A file that mixes them does not match its trailer, and is discarded.
 //!
 //! # Invariants
-//! One transfer at a time has a [`Turn`], from its start until its snapshot is installed or given up.
+//!
+//! Only one transfer at a time holds a [`Turn`], from the transfer's start until its snapshot is installed or abandoned.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex};

@@ -1,10 +1,11 @@
 //! Decides how large the next step of background work is, and how long to pause before it. It reads no clock.
 //!
-//! While the Raft log is being written, steps are short, because a sync of the log waits until the current step's bytes are on
-//! disk. The time that the log's syncs take beyond their usual time is counted as a debt, which the work pays off by pausing.
-//! This also covers delays that the work causes through another process, such as a receiver on the same disk.
+//! While the Raft log is being written, steps are short, because a log sync has to wait until the current step's bytes are on
+//! disk. Any time that log syncs take beyond their usual duration counts as a debt, which the work pays off by pausing. This
+//! also covers delays that the work causes through another process, such as a snapshot's receiver on the same disk.
 //!
 //! # Invariants
+//!
 //! - There is no pause while the log is idle.
 //! - A pause is at most a fixed multiple of the step's duration or of `STEP_TARGET`, so the work finishes under any load.
 //! - Pauses prolong the work, and the state grows meanwhile. Once that growth reaches a limit (the allowance), there are no more
@@ -25,11 +26,13 @@ const STEP_TARGET: Duration = Duration::from_millis(10);
 /// Time without a sync after which the log counts as idle.
 const IDLE_AFTER: Duration = Duration::from_millis(250);
 
-/// Background work may delay the Raft log's syncs, in total, by the elapsed time divided by this number. It pauses to stay below that.
+/// Limits the total delay that background work may add to the Raft log's syncs, to the elapsed time divided by this number. The
+/// work pauses to stay below that limit.
 const LOG_DELAY_DIVISOR: u32 = 4;
 
-/// The shortest pause is a step's duration divided by this number. It leaves CPU time to requests, because
-/// the log's sync times do not reveal waits for a core.
+/// The shortest pause after a step of background work is the step's duration divided by this number. This minimum leaves CPU
+/// time for client requests. It is needed because longer pauses depend on log sync times, which do not show that requests are
+/// waiting for a core.
 const PAUSE_MIN_DIVISOR: u32 = 4;
 
 /// The longest pause, as a multiple of a step's duration. Pauses need a limit, because the log's syncs may be slow for reasons
@@ -39,19 +42,19 @@ const PAUSE_MAX_FACTOR: u32 = 4;
 /// The shortest pause of low-priority (unhurried) work, as a multiple of a step's duration.
 const UNHURRIED_PAUSE_FACTOR: u32 = 9;
 
-/// The longest pause, and the most pause time that background work can owe for having delayed the log's syncs. With this limit,
-/// a single stall of the disk is soon forgotten, and the receiver of a snapshot does not time out.
+/// Caps both a single pause and the total pause time that background work can owe for having delayed log syncs. The cap keeps
+/// one disk stall from slowing the work for long, and keeps a snapshot's receiver from timing out during a pause.
 const DEBT_MAX: Duration = Duration::from_secs(1);
 
-/// Background work stops pausing once the state has grown, since the work began, by its file's size divided by this number.
-/// Disks are sized for far more growth than that.
+/// Limits how much the state may grow during a background job before the job stops pausing. The limit is the size of the state's
+/// file divided by this number. Disks are sized for far more growth than that.
 const ALLOWANCE_DIVISOR: u64 = 4;
 
 /// However small the state is, it may grow by this much before background work stops pausing. It is about the size of two checkpoints.
 const ALLOWANCE_MIN_BYTES: u64 = 64 * 1024 * 1024;
 
-/// Background work stops pausing at the latest when the state has grown by the spare disk space divided by this number. The
-/// margin is needed because the state's file and the log both grow, and keep growing after the pauses have ended.
+/// Background work stops pausing, at the latest, when the state's growth reaches the spare disk space divided by this number.
+/// The rest of that space is a margin, because both the state's file and the log grow, and keep growing after the pauses end.
 const SPARE_DIVISOR: u64 = 4;
 
 /// The measurements of one step of background work, including the pause before it.
@@ -61,9 +64,9 @@ pub(super) struct Step {
     pub(super) took: Duration,
     /// The time of the step and of the pause before it.
     pub(super) elapsed: Duration,
-    /// The number of the log's syncs that have completed.
+    /// The number of log syncs that completed during the step and the pause before it.
     pub(super) log_syncs: u32,
-    /// The total duration of those syncs.
+    /// The total duration of the syncs counted in `log_syncs`.
     pub(super) log_sync_time: Duration,
     pub(super) is_log_syncing: bool,
     /// The growth of the state since the work began.
@@ -80,8 +83,8 @@ pub(super) struct ThrottlePolicy {
     is_unhurried: bool,
     /// Time since the log was last written.
     quiet: Duration,
-    /// The pause that the work still owes for having delayed the log's syncs. After this time, their total delay is at most the
-    /// elapsed time divided by `LOG_DELAY_DIVISOR`.
+    /// The pause time that the work still owes for having delayed log syncs. Pausing this long brings the syncs' total delay
+    /// down to the elapsed time divided by `LOG_DELAY_DIVISOR`.
     debt: Duration,
 }
 
@@ -98,13 +101,14 @@ impl ThrottlePolicy {
         }
     }
 
-    /// Makes the work stop pausing before the state has grown by more than a fraction of `spare_bytes`, the spare disk space.
+    /// Limits how much the state may grow before the work stops pausing, to at most `spare_bytes / SPARE_DIVISOR`. `spare_bytes`
+    /// is the spare disk space.
     pub(super) fn within(self, spare_bytes: u64) -> Self {
         Self { allowance_bytes: self.allowance_bytes.min(spare_bytes / SPARE_DIVISOR), ..self }
     }
 
-    /// Makes the work pause longer, however much the state grows meanwhile. It is for work that holds no read view of the state
-    /// open, and that no caller waits for.
+    /// Marks the work as low-priority: its pauses are longer, and continue however much the state grows. Use this only if the
+    /// work keeps no read view of the state open and no caller waits for it.
     pub(super) fn unhurried(self) -> Self {
         Self { allowance_bytes: u64::MAX, is_unhurried: true, ..self }
     }

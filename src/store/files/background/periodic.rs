@@ -1,5 +1,5 @@
-//! Runs work at an interval and on request. It uses a thread, or a task in the simulation, which has one
-//! thread and virtual time.
+//! Runs work periodically, and also on request. The work runs on its own thread. In the simulation, which has a single thread
+//! and virtual time, it runs as a task instead.
 
 #[cfg(madsim)]
 pub(crate) use simulated::{PeriodicWork, Trigger};
@@ -37,7 +37,7 @@ mod threaded {
     }
 
     impl Trigger {
-        /// Asks for the work now.
+        /// Wakes the thread so that it runs its work now.
         pub(crate) fn fire(&self) {
             self.lock().now = true;
             self.changed.notify_one();
@@ -48,7 +48,7 @@ mod threaded {
             self.changed.notify_one();
         }
 
-        /// Waits until the interval has passed or the work is asked for. Returns whether to go on.
+        /// Waits until `interval` has passed, or `fire` or `stop` is called. Returns `false` if the thread must stop.
         fn wait(&self, interval: Duration) -> bool {
             let (mut asked, _) = self
                 .changed
@@ -127,16 +127,16 @@ mod simulated {
 
     use tokio::sync::Notify;
 
-    /// A task that does its work again and again. It ends with the node.
+    /// A task that runs its work periodically, until the simulation kills the node.
     #[derive(Debug)]
     pub(crate) struct PeriodicWork(());
 
-    /// Wakes the task before its time.
+    /// Wakes the task before its interval has passed.
     #[derive(Debug, Default)]
     pub(crate) struct Trigger(Notify);
 
     impl Trigger {
-        /// Asks for the work now.
+        /// Wakes the task so that it runs its work now.
         pub(crate) fn fire(&self) {
             self.0.notify_one();
         }

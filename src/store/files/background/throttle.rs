@@ -1,7 +1,8 @@
-//! Throttles background work, so that it does not hold up the syncs of the Raft log.
+//! Throttles background work, so that it does not delay the Raft log's syncs.
 //!
-//! The work is done in steps, and each step's bytes are written back to the disk. So it leaves no dirty pages that the system
-//! would later write in a burst. This module measures the node and sleeps between steps. `pacing` decides for how long.
+//! The work is done in steps, and each step's bytes are written back to the disk. So the work leaves no dirty pages that the
+//! kernel would later write in a burst. This module measures the log's syncs and the state's growth, and sleeps between steps.
+//! The `pacing` module decides how long to sleep.
 
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,11 +14,11 @@ use super::pacing::{Step, ThrottlePolicy};
 use crate::files::durability::fsync_monitor::{LogSyncs, SyncedFile};
 use crate::files::durability::watermarks::Watermarks;
 
-/// Measures how much the node's files grow during background work. The state's file grows because the work's open read view
-/// prevents the reuse of pages, and the log grows because it is not purged meanwhile.
+/// Counters from which a throttle computes how much the node's files have grown during background work. The state's file grows
+/// because the work keeps a read view open, which prevents the reuse of pages. The log grows because it is not purged meanwhile.
 #[derive(Debug, Default)]
 pub(crate) struct Sizes {
-    /// What the state's file took up at the last check.
+    /// The size of the state's database file when it was last measured.
     pub(crate) file_bytes: AtomicU64,
     /// Bytes of requests applied since the store was opened.
     pub(crate) applied_bytes: AtomicU64,
@@ -36,7 +37,7 @@ pub(crate) struct Throttle {
     first_sizes: (u64, u64),
     policy: ThrottlePolicy,
     last_step_ended: Instant,
-    /// The totals of the log's syncs at the end of the last step.
+    /// The running totals of the log's syncs (count and duration), as they were at the end of the last step.
     log: LogSyncs,
     step_began: Instant,
     /// The bytes that this step has processed so far.
@@ -61,13 +62,14 @@ impl Throttle {
         }
     }
 
-    /// Makes the work stop pausing before the state has grown by more than a fraction of `spare_bytes`, the spare disk space.
+    /// Limits how much the state may grow before the work stops pausing, to a fraction of `spare_bytes`. `spare_bytes` is the
+    /// spare disk space.
     pub(crate) fn within(self, spare_bytes: u64) -> Self {
         Self { policy: self.policy.within(spare_bytes), ..self }
     }
 
-    /// Makes the work pause longer, however much the state grows meanwhile. It is for work that holds no read view of the state
-    /// open, and that no caller waits for.
+    /// Marks the work as low-priority: its pauses are longer, and continue however much the state grows. Use this only if the
+    /// work keeps no read view of the state open and no caller waits for it.
     pub(crate) fn unhurried(self) -> Self {
         Self { policy: self.policy.unhurried(), ..self }
     }
@@ -135,7 +137,8 @@ impl From<Throttle> for SharedThrottle {
     }
 }
 
-/// A writer that sends each step of bytes to the disk, and then pauses for as long as its throttle demands.
+/// A writer for background work. Each time it has written a step's worth of bytes, it flushes them to the disk and then pauses
+/// for as long as its throttle demands.
 pub(crate) struct ThrottledWriter<W, S> {
     file: W,
     sync: S,
@@ -143,7 +146,7 @@ pub(crate) struct ThrottledWriter<W, S> {
 }
 
 impl<W: Write, S: Fn() -> io::Result<()>> ThrottledWriter<W, S> {
-    /// Writes to `file`; `sync` sends what was written to the disk.
+    /// Creates a throttled writer for `file`. `sync` is called after each step, to flush the written bytes to the disk.
     pub(crate) fn new(throttle: impl Into<SharedThrottle>, file: W, sync: S) -> Self {
         Self { file, sync, throttle: throttle.into() }
     }

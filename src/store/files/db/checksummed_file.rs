@@ -1,17 +1,19 @@
 //! A database file that verifies its blocks on every read.
 //!
-//! redb verifies its page checksums when a file is opened, but not on later reads. So this module keeps each
-//! block's checksum in memory, from the block's first read or last write. A later read that returns other
-//! bytes fails with an error that names the offset. The scrub rereads the blocks to make the same comparison.
+//! redb verifies its page checksums when a file is opened, but not on later reads. So this module keeps a checksum for each
+//! block in memory, computed at the block's first read or last write. A later read that returns different bytes fails with an
+//! error that names the offset. The background scrub rereads the blocks to make the same comparison.
 //!
-//! After an I/O error, redb reports only that an earlier call has failed, so this module keeps the original
-//! error. It also times writes and syncs, because at this level they wait only for the disk.
+//! After an I/O error, redb reports only that an earlier call has failed, so this module keeps the original error. It also times
+//! writes and syncs, because at this level their durations include only the wait for the disk.
 //!
 //! # Invariants
-//! - Four bytes of memory for each block of [`BLOCK_BYTES`], 1 MiB for each GiB of file.
-//! - A block is unknown, and not checked, until this process has read or written it whole. The check at
-//!   open reads every page that is in use. Without that check, the first read of a page is verified by `page_checksums`.
-//! - A block that is being written is unknown until it is written.
+//!
+//! - The checksums take four bytes of memory for each block of [`BLOCK_BYTES`], which is 1 MiB for each GiB of file.
+//! - A block's checksum is unknown, and is not compared, until this process has read or written the complete block. The
+//!   integrity check at open reads every page that is in use. If that check is skipped, `page_checksums` verifies the first read
+//!   of each page.
+//! - While a block is being written, its checksum is unknown.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -30,12 +32,12 @@ use crate::files::durability::fsync_monitor::SyncedFile;
 use crate::files::durability::watermarks::Watermarks;
 use crate::limits::SCRUB_STEP_MAX_BYTES;
 
-/// The unit of the checksums, which is the database library's smallest page.
+/// The size of a block, which is the range of the file that one checksum covers. It equals redb's smallest page.
 pub(crate) const BLOCK_BYTES: usize = 4096;
 
 const UNKNOWN: u32 = 0;
 
-/// A storage backend that checks what it reads. Clones are the same file.
+/// A redb storage backend that verifies each block it reads against a checksum kept in memory. Clones share the same file.
 #[derive(Clone, Debug)]
 pub(crate) struct ChecksummedFile(Arc<Checked>);
 
@@ -49,11 +51,12 @@ struct Checked {
     sums: RwLock<Vec<AtomicU32>>,
     /// The first error that was returned to the database.
     failure: OnceLock<(io::ErrorKind, String)>,
-    /// Where the durations of writes and syncs are reported, and under which name. It is set once this file is in use as the
-    /// state's database.
+    /// The `Watermarks` whose sync monitor gets the durations of this file's writes and syncs, and the name to report them
+    /// under. It is set once this file is in use as the state's database.
     timed: OnceLock<(Arc<Watermarks>, SyncedFile)>,
     unsynced: Mutex<Unsynced>,
-    /// The checksums that verify each page at its first read. They are set only if the file was not verified when it was opened.
+    /// redb's own page checksums, against which each page is verified at its first read. They are set only if the whole file was
+    /// not verified when it was opened.
     pages: OnceLock<PageChecksums>,
 }
 
@@ -92,8 +95,9 @@ impl ChecksummedFile {
         }))
     }
 
-    /// Turns on verifying each page, at its first read, against the checksum that redb has stored for it. It must be called
-    /// before the database is opened. Returns `false`, and has no effect, if the file's header does not allow that.
+    /// Turns on lazy verification: each page is checked at its first read against the checksum that redb has stored for it. Call
+    /// this before opening the database. Returns `false`, and has no effect, if the file needs recovery or its header is corrupt
+    /// or of an unknown format.
     pub(crate) fn verify_pages(&self) -> io::Result<bool> {
         let file_bytes = self.0.inner.len()?;
         let mut header = vec![0; usize::try_from(file_bytes).map_or(BLOCK_BYTES, |all| all.min(BLOCK_BYTES))];
@@ -112,7 +116,8 @@ impl ChecksummedFile {
         self.0.failure.get().is_some()
     }
 
-    /// Replaces redb's `PreviousIo` by the original error. Other errors are returned unchanged.
+    /// Replaces redb's `PreviousIo`, which says only that an earlier call failed, with this file's first error. Other errors are
+    /// returned unchanged.
     pub(crate) fn cause_of(&self, error: redb::Error) -> redb::Error {
         match (error, self.0.failure.get()) {
             (redb::Error::PreviousIo, Some((kind, text))) => {
@@ -122,10 +127,12 @@ impl ChecksummedFile {
         }
     }
 
-    /// Rereads blocks from the disk, starting at block `from`, and verifies those whose checksums are known.
+    /// Runs one step of a scrub: rereads up to `max_bytes` from the disk, starting at block number `from`, and verifies the
+    /// blocks whose checksums are known.
     ///
     /// # Errors
-    /// If a block is corrupt or unreadable. The alarm is raised too.
+    ///
+    /// If a block is corrupt or unreadable. The corruption alarm is raised too.
     pub(crate) fn scrub(&self, from: u64, max_bytes: usize) -> Result<ScrubbedBlocks, StorageFault> {
         let file = &self.0;
         let offset = from * BLOCK_BYTES as u64;
@@ -203,7 +210,8 @@ impl Checked {
         }
     }
 
-    /// Verifies a page that this process has neither read nor written before.
+    /// Verifies `page` against the checksum that redb has stored for it, if this process has neither read nor written the page
+    /// before. Does nothing unless `verify_pages` has turned this check on. A failed check raises the alarm.
     fn verify_first_read(&self, offset: u64, page: &[u8], before: &[u32]) -> Result<(), StorageFault> {
         let Some(pages) = self.pages.get().filter(|_| offset > 0 && before.contains(&UNKNOWN)) else {
             return Ok(());
@@ -237,8 +245,9 @@ impl Checked {
         }
     }
 
-    /// Verifies blocks against `before`, their checksums from before the read. A block whose checksum has
-    /// changed meanwhile was being written, and is skipped.
+    /// Verifies the blocks in `bytes`, just read from `offset`, and raises the alarm on a mismatch. `before` holds their
+    /// checksums as stored before the read. A block whose stored checksum has changed since then was being written, and is
+    /// skipped.
     fn compare(&self, offset: u64, bytes: &[u8], before: &[u32]) -> Result<(), StorageFault> {
         let Some(first) = block_of(offset) else { return Ok(()) };
         let sums = self.sums();
@@ -264,7 +273,7 @@ impl Checked {
         damage
     }
 
-    /// Passes a result on, and remembers the file's first error, which redb later reports only as `PreviousIo`.
+    /// Returns `done`, and remembers its error if that is the file's first. redb later reports that error only as `PreviousIo`.
     fn record_failure<T>(&self, done: Result<T, impl Into<io::Error>>) -> Result<T, BackendError> {
         done.map_err(|error| {
             let error: io::Error = error.into();
@@ -286,8 +295,8 @@ impl Checked {
 
     fn sync(&self) -> Result<(), BackendError> {
         let unsynced = std::mem::take(&mut *self.unsynced());
-        // Write-back opens the file by `path`, so it is skipped until `timed` is set. Before that, a new file still has its
-        // temporary name.
+        // Skip the stepwise write-back until the file is in use, which is when `timed` is set. Write-back opens the file by
+        // `path`, and until then a new file still has its temporary name.
         if let Some((disk, (watermarks, file))) = self.disk.as_ref().zip(self.timed.get()) {
             for step in unsynced.steps() {
                 watermarks.syncs().watch(*file, || disk.write_back(&self.path, step));

@@ -1,9 +1,11 @@
-//! Recognizes a redb file that has a different format version, which redb itself would report as corrupt.
+//! Detects a redb file with a different format version, which redb itself would report as corrupt.
 //!
 //! A redb file's header has two commit records. Each begins with the version of the file format, and ends with its own XXH3 checksum.
 //!
 //! # Invariants
-//! A version counts only if its commit record has the right checksum. A version byte that changed on disk is corruption.
+//!
+//! A version number is trusted only if its commit record has the right checksum. So a corrupted version byte is treated as
+//! corruption, not as another format.
 
 use std::io;
 use std::path::Path;
@@ -12,22 +14,22 @@ use twox_hash::XxHash3_128;
 
 use crate::files::corruption::{FaultLocation, Kind, StorageFault};
 
-/// The format that the pinned redb writes, and whose pages `page_checksums` can parse.
+/// The file format version that Aspen's pinned release of redb writes. `page_checksums` can parse only pages of this format.
 pub(super) const FORMAT_VERSION: u8 = 3;
 
 pub(super) const COMMIT_OFFSETS: [usize; 2] = [64, 192];
 
-/// The length of a commit without its checksum.
+/// The length of a commit record in a redb file's header, without the record's checksum.
 const COMMIT_BYTES: usize = 112;
 
-/// The commit at an offset of the header, if it has the right checksum.
+/// Returns the commit record at `offset` in a redb file's header, or `None` if it is incomplete or fails its checksum.
 pub(super) fn intact_commit(header: &[u8], offset: usize) -> Option<&[u8; COMMIT_BYTES]> {
     let (commit, rest) = header.get(offset..)?.split_first_chunk::<COMMIT_BYTES>()?;
     rest.starts_with(&XxHash3_128::oneshot(commit).to_le_bytes()).then_some(commit)
 }
 
-/// Returns an error if `bytes`, just read from `offset`, are a file header with a different format version. redb then never sees
-/// that header.
+/// Returns an error if `bytes`, just read from `offset`, are a file header whose format version is not `FORMAT_VERSION`. Failing
+/// the read keeps redb from seeing that header and reporting it as corrupt.
 pub(super) fn check_read(path: &Path, offset: u64, bytes: &[u8]) -> io::Result<()> {
     if offset != 0 {
         return Ok(());

@@ -1,11 +1,12 @@
 //! Verifies each page of a redb database when it is first read, against the checksum that is stored in its parent page.
 //!
-//! redb stores the checksum of each page beside the pointer to it, but compares them only when it checks a whole file. It reads
-//! every page after its parent, so the same comparison is possible page by page. This module parses only as much of redb's file
-//! format 3 as that takes (`docs/design.md` in redb).
+//! redb stores each page's checksum beside the pointer to that page, but verifies checksums only when it checks a whole file.
+//! redb always reads a parent before its children, so each page can also be verified as it is read. This module parses just
+//! enough of redb's file format 3 to do so (see `docs/design.md` in redb).
 //!
 //! # Invariants
-//! - Pointers are taken only from an intact commit of that format, and from verified pages.
+//!
+//! - Page pointers are trusted only if they come from an intact commit record of that format, or from a verified page.
 //! - The checksums take five bytes of memory for each block of the file.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -29,10 +30,11 @@ const KNOWN_STATE: u8 = SECOND_COMMIT_IS_PRIMARY | NEEDS_RECOVERY | WAS_TWO_PHAS
 /// The type of a table that has one value for each key.
 const PLAIN_TABLE: u8 = 3;
 
-/// What the pages of a B-tree hold. The byte width of its keys or values is `None` if it varies.
+/// The kind of B-tree that a page belongs to, which determines the page's layout. A key or value width is in bytes, and is
+/// `None` if the length varies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Tree {
-    /// The names of tables, with their roots.
+    /// A tree that maps each table's name to that table's root page.
     Tables,
     Rows {
         key_width: Option<usize>,
@@ -60,8 +62,8 @@ pub(super) struct PageChecksums {
 
 #[derive(Debug, Default)]
 struct Expected {
-    /// The expected checksum of each page, indexed by the page's first block. At the same index, `tree_numbers` has the position
-    /// of the page's tree in `trees`, counted from one.
+    /// The expected checksum of each page, indexed by the number of the page's first block. `tree_numbers` uses the same index.
+    /// It holds the position of the page's tree in `trees`, counted from one, or 0 if no checksum is known.
     checksums: Vec<u32>,
     tree_numbers: Vec<u8>,
     trees: Vec<Tree>,
@@ -72,14 +74,15 @@ struct Expected {
 pub(super) enum Verdict {
     Intact,
     Corrupt,
-    /// The page could not be verified. Either no pointer that this module understands leads to it, or it has the right checksum
-    /// but cannot be parsed.
+    /// The page could not be verified. Either no checksum is known for it, because no parsed page points to it, or its checksum
+    /// is right but its content cannot be parsed.
     Unknown,
 }
 
 impl PageChecksums {
-    /// Reads the checksums of the root pages from the last commit in a file's header. Returns `None` if redb must verify the
-    /// whole file instead, because the file needs recovery, or its header is corrupt or of an unknown format.
+    /// Creates the expected checksums from a file's header, starting with those of the root pages in the last commit. Returns
+    /// `None` if the file needs recovery, or if its header is corrupt or of an unknown format. redb must then verify the whole
+    /// file instead.
     pub(super) fn of_header(header: &[u8], file_bytes: u64) -> Option<Self> {
         let state = *header.get(9)?;
         if state & (NEEDS_RECOVERY | WAS_TWO_PHASE) == NEEDS_RECOVERY
@@ -109,7 +112,7 @@ impl PageChecksums {
     /// Verifies a page that was read, and records the checksums of its children.
     pub(super) fn verify(&self, offset: u64, page: &[u8]) -> Verdict {
         let Some((checksum, tree)) = self.expected_at(offset) else {
-            // A page past the end of the file was lost by a truncation.
+            // No checksum is known for this page. If it lies past the end of the file, the file was truncated, which is corruption.
             return if offset / BLOCK_BYTES < self.file_blocks { Verdict::Unknown } else { Verdict::Corrupt };
         };
         let used = used_bytes(page, tree).and_then(|end| page.get(..end));
@@ -163,15 +166,16 @@ impl Expected {
     }
 }
 
-/// How many bytes of a page its checksum covers.
+/// Returns how many bytes at the start of `page` are in use, which is the part that its checksum covers. Returns `None` if the
+/// page is malformed.
 fn used_bytes(page: &[u8], tree: Tree) -> Option<usize> {
     let (key_width, value_width) = match tree {
         Tree::Tables => (None, None),
         Tree::Rows { key_width, value_width } => (key_width, value_width),
     };
     let count = count(page)?;
-    // If keys or values vary in length, the page lists their end offsets (4 bytes each) before them. This reads the last offset
-    // of such a list.
+    // If keys or values vary in length, the page has a list of their end offsets, 4 bytes each, before the data. `last_end`
+    // reads the last offset in the list that starts at `list_at`.
     let last_end = |list_at: usize| usize_at(page, list_at + 4 * (count - 1));
     let all = |width: usize| width.checked_mul(count);
     match (page[0], key_width, value_width) {
@@ -185,7 +189,8 @@ fn used_bytes(page: &[u8], tree: Tree) -> Option<usize> {
     }
 }
 
-/// The pages that an intact page points to.
+/// Returns the pointers in a verified page: the children of a branch, or the tables' root pages in a `Tree::Tables` leaf.
+/// Returns `None` if the page cannot be parsed.
 fn pointers(page: &[u8], tree: Tree) -> Option<Vec<Pointer>> {
     let count = count(page)?;
     if page[0] == BRANCH {
@@ -213,7 +218,7 @@ fn root(bytes: &[u8], at: usize, tree: Tree) -> Option<Pointer> {
     Some(Pointer { page: u64_at(bytes, at)?, checksum: u32_at(bytes, at + 8)?, tree })
 }
 
-/// The number of keys in a page, which is never zero.
+/// Returns the number of keys in a page, or `None` if the page is too short or has no keys. A valid page has at least one.
 fn count(page: &[u8]) -> Option<usize> {
     Some(usize::from(u16::from_le_bytes(*page.get(2..)?.first_chunk()?))).filter(|count| *count > 0)
 }

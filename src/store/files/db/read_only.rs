@@ -1,12 +1,12 @@
 //! Opens a database without changing its file. All of redb's writes stay in memory.
 //!
-//! redb must write to recover a file that was not closed cleanly. Here it writes to copies of the blocks
-//! instead. The offset of the last read is remembered, to locate corruption that redb reports without a
-//! position.
+//! redb must write in order to recover a file that was not closed cleanly. Here it writes to in-memory copies of the blocks
+//! instead. The offset of the last read is remembered, because redb reports corruption without a position.
 //!
 //! # Invariants
-//! Memory holds the blocks written: the header, and what recovery notes about free pages, which is less
-//! than a thousandth of the file.
+//!
+//! Only the blocks that redb writes are kept in memory: the header, and the free-page data that recovery rebuilds. They take
+//! less than a thousandth of the file's size.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,7 +22,7 @@ use crate::files::disk::{Disk, DiskFile, RealDisk};
 
 const BLOCK_BYTES: u64 = super::checksummed_file::BLOCK_BYTES as u64;
 
-/// A file with writes that stay in memory.
+/// A redb storage backend that reads from a file but keeps all writes in memory, so the file never changes.
 #[derive(Clone, Debug)]
 struct Overlay(Arc<Layers>);
 
@@ -38,8 +38,8 @@ struct Layers {
 #[derive(Debug)]
 struct Above {
     length: u64,
-    /// The original file is read only below this offset. redb has truncated the rest in memory, so those bytes read as zeros if
-    /// the file grows again.
+    /// The offset from which the original file's bytes are hidden, because redb has truncated the file there in memory. If redb
+    /// grows the file again, those bytes read as zeros.
     visible: u64,
     blocks: BTreeMap<u64, Box<[u8]>>,
 }
@@ -49,7 +49,8 @@ struct Above {
 /// # Errors
 /// If the file is corrupt or unreadable. The error has the location.
 pub(crate) fn open(path: &Path) -> Result<Database, StorageFault> {
-    // redb gets no cache, so that the offset of the file's last read is the location of any corruption that redb reports.
+    // Disable redb's cache, so that every page access reads the file. If redb then reports corruption, the last read's offset is
+    // its location.
     open_on(&RealDisk, path, 0)
 }
 

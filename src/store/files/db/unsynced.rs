@@ -1,8 +1,9 @@
-//! Tracks the parts of a file that were written since its last sync, so that they can be written back in file order and in small
-//! steps.
+//! Tracks the parts of a file that were written since its last sync, so that they can be written back to the disk in file order
+//! and in small steps.
 //!
-//! A sync of the Raft log waits for all data that is already on its way to the disk, and a checkpoint writes tens of megabytes.
-//! Syncing after every few pages instead would cause scattered disk writes, because redb writes its pages in no order.
+//! The steps are small because a Raft log sync waits for all data that is already on its way to the disk, and a checkpoint
+//! writes tens of megabytes. Simply syncing after every few pages would cause scattered disk writes, because redb writes its
+//! pages in no particular order.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

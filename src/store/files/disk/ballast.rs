@@ -1,12 +1,13 @@
-//! The emergency reserve: a file in the data directory that is deleted when the disk is too full for the log
-//! or the state.
+//! The emergency reserve: a file in the data directory that is deleted to free its space when a write to the log or the state
+//! finds the disk full.
 //!
-//! A node writes votes, checkpoints and its startup records even while it refuses all requests, and one
-//! failed write stops it. The reserve provides space for those writes if other programs have filled the disk
-//! completely.
+//! A node writes votes, checkpoints and its startup records even while it refuses all requests, and one failed write stops it.
+//! The reserve provides space for those writes if other programs have filled the disk completely.
 //!
 //! # Invariants
-//! - Only the log and a database in use may take the reserve. A copy in progress fails instead.
+//!
+//! - Only a write to the log or to a live database may use the reserve. A write to a database copy that is still being built
+//!   fails instead.
 //! - The file is created again once `EMERGENCY_RESERVE_FREE_FACTOR` times its size is free.
 
 use std::fs::{self, File};
@@ -22,8 +23,8 @@ use tracing::warn;
 use super::METADATA_FILE;
 use crate::files::disk;
 
-/// Size of the file whose space is used when other programs have filled the disk. Votes, checkpoints and a
-/// start write some hundred kilobytes.
+/// The size of the emergency reserve, a file that is deleted to free space when other programs have filled the disk. It must
+/// cover the writes for votes, checkpoints and a node start, which take a few hundred kilobytes.
 const EMERGENCY_RESERVE_BYTES: u64 = 4 * 1024 * 1024;
 
 /// Free space that the disk must have for the emergency reserve to be created, as a multiple of the reserve's size.
@@ -82,8 +83,8 @@ pub(super) fn take(dir: &Path) -> bool {
     is_taken
 }
 
-/// Allocates disk space for the holes of a sparse file, if the file system supports it. The node's metadata file needs this,
-/// because every start writes to it, even on a full disk whose emergency reserve is used up.
+/// Allocates disk space for the holes of a sparse file, if the file system supports it. The node's metadata file needs this
+/// because every start writes to it. That write must succeed even if the disk is full and the emergency reserve is used up.
 #[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
 fn fill_holes(path: &Path) {
     #[cfg(target_os = "linux")]
@@ -94,7 +95,7 @@ fn fill_holes(path: &Path) {
     }
 }
 
-/// A database file that uses the emergency reserve if a write finds the disk full.
+/// A database file that handles a full disk by deleting the emergency reserve file and retrying the failed write.
 #[derive(Debug)]
 pub(super) struct ReserveBackedFile {
     file: FileBackend,
@@ -102,7 +103,8 @@ pub(super) struct ReserveBackedFile {
     /// file system reports no link counts.
     to_free: Option<File>,
     inode: u64,
-    /// The database's final path. A file that is still being built has a temporary name instead.
+    /// The path that the database has when it is live. While the file is still being built, it has a temporary name that differs
+    /// from this path.
     path: PathBuf,
 }
 

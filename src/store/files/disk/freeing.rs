@@ -7,15 +7,16 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Instant;
 
-/// Length up to which a removed file is freed at once, instead of truncated in steps. It is far above the length of the log's
-/// segments, which must not be truncated because a second handle may still read them.
+/// A removed file up to this length is freed at once, and a longer one is truncated in steps. The value is far above the length
+/// of a log segment. Segments must never be truncated, because a second handle may still read them.
 pub(super) const FREE_AT_ONCE_MAX_BYTES: u64 = 128 * 1024 * 1024;
 
-/// Bytes of a larger file that are freed at a time. It takes a few milliseconds.
+/// Bytes that one step truncates from a large removed file. Freeing this much takes a few milliseconds.
 pub(super) const FREE_STEP_BYTES: u64 = 16 * 1024 * 1024;
 
-/// Truncates a large unlinked file in steps. Freeing gigabytes at once would delay the Raft log's syncs, by keeping the file
-/// system's journal and the disk's discards busy. It fails for a file that is open only for reading.
+/// Frees the space of a large unlinked file by truncating it in steps, with a pause after each. Freeing gigabytes at once would
+/// keep the file system's journal and the disk's discard (TRIM) operations busy, and so delay the Raft log's syncs. Truncating
+/// fails if the file is open only for reading.
 pub(super) fn free_in_steps(file: &File) -> io::Result<()> {
     let metadata = file.metadata()?;
     let mut length = metadata.len();
@@ -29,8 +30,8 @@ pub(super) fn free_in_steps(file: &File) -> io::Result<()> {
     Ok(())
 }
 
-/// Frees a large database that another file has replaced in `dir`. It is freed in steps, unless the disk is
-/// short of space.
+/// Frees the space of a large database file that a rename in `dir` has replaced. A background thread truncates the file in
+/// steps, or frees it at once if the disk is short of space. Does nothing for a small or still linked file.
 pub(super) fn free_replaced(file: &File, dir: &Path) -> io::Result<()> {
     let metadata = file.metadata()?;
     if metadata.nlink() > 0 || metadata.len() <= FREE_AT_ONCE_MAX_BYTES {

@@ -1,10 +1,12 @@
 //! A file system in the memory of this process, for `storage = "memory"`. Nothing on it outlives the process.
 //!
-//! Files are sparse, and consist of blocks from one pool. Log, state, snapshots and backups use it as they use a real disk.
+//! Files are sparse, and consist of blocks from one pool. The log, the state, snapshots and backups use this file system as they
+//! use a real disk.
 //!
 //! # Invariants
-//! - The blocks of all files, with or without a name, never exceed the highest capacity that was set.
-//! - A freed block is kept for the next file. The allocator has several heaps and cannot move free memory between them, so
+//!
+//! - The total size of all files' blocks, including those of unlinked files, never exceeds the highest capacity that was set.
+//! - A freed block stays in the pool for reuse. The allocator has several heaps and cannot move free memory between them, so
 //!   returning blocks to it would let the process grow beyond the capacity.
 
 use std::collections::btree_map::Entry;
@@ -18,7 +20,8 @@ use redb::{BackendError, StorageBackend};
 
 use super::{Capacity, DirLock, Disk, DiskFile, parent};
 
-/// The unit in which files take memory. A gigabyte has few enough blocks to be freed in a millisecond.
+/// The size of the blocks in which files allocate memory. It is large enough that the blocks of a gigabyte file can be freed in
+/// a millisecond.
 const BLOCK_BYTES: usize = 64 * 1024;
 
 const NOT_POISONED: &str = "no code panics while it holds this lock";
@@ -43,8 +46,8 @@ struct Names {
 struct Pool {
     /// The current capacity, from which the free space is computed.
     capacity_bytes: u64,
-    /// The highest capacity so far, which is the limit that writes are checked against. Writes that were admitted before the
-    /// capacity fell must still succeed.
+    /// The highest capacity that was ever set. Writes are checked against this limit instead of `capacity_bytes`, because writes
+    /// that were admitted before the capacity was lowered must still succeed.
     ceiling_bytes: u64,
     used_bytes: u64,
     freed: Vec<Block>,
@@ -64,7 +67,7 @@ impl MemoryDisk {
         (pool.capacity_bytes, pool.ceiling_bytes) = (bytes, pool.ceiling_bytes.max(bytes));
     }
 
-    /// Its capacity and its free space.
+    /// Returns this file system's capacity and free space.
     pub fn room(&self) -> Capacity {
         let pool = lock(&self.pool);
         Capacity {
@@ -73,7 +76,7 @@ impl MemoryDisk {
         }
     }
 
-    /// The memory that it has taken from the process, including freed blocks.
+    /// Returns the memory that this file system has allocated: the blocks in use, plus the freed blocks that it keeps for reuse.
     pub fn held_bytes(&self) -> u64 {
         let pool = lock(&self.pool);
         pool.used_bytes + (pool.freed.len() * BLOCK_BYTES) as u64
@@ -192,7 +195,7 @@ impl Disk for MemoryDisk {
     }
 }
 
-/// An open file. Its blocks are freed when it has neither a name nor a reader.
+/// A handle to an in-memory file. The file's blocks are freed once it is unlinked and its last handle is dropped.
 #[derive(Clone, derive_more::Debug)]
 #[debug("MemoryFile")]
 struct MemoryFile(Arc<RwLock<Content>>);

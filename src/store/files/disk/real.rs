@@ -177,8 +177,8 @@ fn evict_cached(file: &File, offset: u64, length: u64) {
 #[derive(Debug)]
 struct OpenFile {
     file: Option<File>,
-    /// Whether the file's link count was above zero when it was opened. Some file systems always report a count of zero. On
-    /// those, zero does not mean that the file was removed.
+    /// Whether the file system reports link counts, judged by a count above zero when the file was opened. Some file systems
+    /// always report zero, so there a count of zero does not mean that the file was unlinked.
     counts_links: bool,
 }
 

@@ -1,15 +1,15 @@
 //! Measures how long the disk takes to make a write durable, including syncs that have not finished.
 //!
-//! Syncs run through [`SyncMonitor::time`]. Writes run through [`SyncMonitor::watch`], because a write that grows a file
-//! may sync too. A hanging sync never returns, so its start time is published. Callers must not include their
-//! own work, which would count as the disk's latency.
+//! Syncs run through [`SyncMonitor::time`]. Writes run through [`SyncMonitor::watch`], because a write that grows a file may
+//! sync too. A hanging sync may never return, so the start time of each sync is published for other tasks to check. Callers must
+//! wrap only the disk operation, because any other work would count as disk latency.
 //!
-//! Time in which the process did not run (SIGSTOP, a frozen virtual machine) does not count either. It shows
-//! as a gap between two calls of [`SyncMonitor::heartbeat`], and is left out of all durations here.
+//! Time in which the process was frozen (SIGSTOP, a paused virtual machine) is left out of all durations here. It is detected as
+//! a long gap between two calls of [`SyncMonitor::heartbeat`].
 //!
 //! # Invariants
-//! Each file has one writer. So at most one write to it is in progress, and any sync meanwhile is a part of
-//! that write.
+//!
+//! Each file has one writer. So at most one write to it is in progress, and any sync during that write is a part of it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
@@ -18,16 +18,16 @@ use std::time::{Duration, Instant};
 /// Time after which a sync counts as slow. No healthy disk takes as long.
 pub const SYNC_SLOW_MS: u64 = 1_000;
 
-/// A leader transfers its leadership if a single sync takes this long. The time is shorter than a client waits for its write,
-/// and far longer than an election or a brief spell of heavy disk load.
+/// A sync that takes this long counts as stalled, which makes a leader transfer its leadership. The value is shorter than a
+/// client waits for a write, and far longer than an election or a brief burst of heavy disk load.
 pub const SYNC_STALLED_MS: u64 = 3_000;
 
 /// Time for which a disk still counts as stalled after a stalled sync has ended. A failing disk rarely stalls
 /// only once.
 const DISK_COOL_DOWN_MS: u64 = 30_000;
 
-/// The longest gap between two calls of `SyncMonitor::heartbeat` that counts in full as time in which the process ran. So a
-/// frozen process adds at most this much to the measured duration of a sync.
+/// A gap between two calls of `SyncMonitor::heartbeat` counts as running time up to this length. For the rest of a longer gap,
+/// the process is assumed to have been frozen. So a freeze adds at most this much to the measured duration of a sync.
 pub(crate) const HEARTBEAT_GAP_MAX_MS: u64 = 750;
 
 /// The number of log syncs that are averaged to get the usual duration of a sync. One checkpoint slows down far fewer syncs than
@@ -41,7 +41,7 @@ const _: () = assert!(HEARTBEAT_GAP_MAX_MS < SYNC_SLOW_MS && SYNC_SLOW_MS < SYNC
 pub enum SyncedFile {
     /// The Raft log.
     Log,
-    /// The state, at its checkpoints.
+    /// The state's database file, which is synced at each checkpoint.
     State,
 }
 
@@ -61,14 +61,14 @@ impl SyncedFile {
 #[derive(Debug)]
 pub struct SyncMonitor {
     clock: Mutex<RunningClock>,
-    /// For each file, when its current write or sync began, or 0 if it is idle.
+    /// For each `SyncedFile`, the `clock` time at which its current write or sync began, or 0 if none is in progress.
     since_us: [AtomicU64; 2],
     /// When the last stalled sync ended, or 0 if there was none.
     stalled_us: AtomicU64,
-    /// The moving average of the log's syncs; 0 if there was none.
+    /// The moving average duration of log syncs, in microseconds. It is 0 before the first sync.
     log_average_us: AtomicU64,
     log: Mutex<LogSyncs>,
-    /// For each file, the histogram of its syncs.
+    /// For each `SyncedFile`, the histogram metric of its sync durations.
     seconds: [metrics::Histogram; 2],
 }
 
@@ -76,9 +76,9 @@ pub struct SyncMonitor {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct LogSyncs {
     pub(crate) count: u64,
-    /// Their total time.
+    /// The total duration of all log syncs.
     pub(crate) time: Duration,
-    /// A slow moving average of their times.
+    /// The usual duration of a log sync: a moving average over about `USUAL_SYNCS_COUNT` syncs.
     pub(crate) usual: Duration,
 }
 
@@ -96,7 +96,7 @@ impl LogSyncs {
 #[derive(Debug)]
 struct RunningClock {
     last_heartbeat: Instant,
-    /// The running time at the last heartbeat.
+    /// This clock's reading at the last heartbeat, which is the total time that the process had run unfrozen by then.
     running: Duration,
     /// The most that the clock advances after a heartbeat, until the next one. It is unlimited before heartbeats begin and after
     /// they end.
@@ -115,7 +115,7 @@ impl RunningClock {
 
 impl Default for SyncMonitor {
     fn default() -> Self {
-        // The counters start at zero, so that the first slow sync shows as an increase.
+        // Register the slow-sync counters with a value of zero, so that monitoring sees the first slow sync as an increase.
         SyncedFile::ALL.into_iter().for_each(|file| count_slow(file, 0));
         let clock =
             RunningClock { last_heartbeat: Instant::now(), running: Duration::ZERO, gap_max: Duration::MAX };
@@ -138,13 +138,14 @@ impl SyncMonitor {
         self.clock().restart(now, Duration::from_millis(HEARTBEAT_GAP_MAX_MS));
     }
 
-    /// Announces that no more heartbeats will come. From now on, their absence does not count as a frozen process, so all time
-    /// is measured.
+    /// Tells the monitor that `heartbeat` will not be called again. From now on, all elapsed time is measured, and missing
+    /// heartbeats are not taken to mean that the process is frozen.
     pub fn end_heartbeats(&self, now: Instant) {
         self.clock().restart(now, Duration::MAX);
     }
 
-    /// Runs a write that may sync, and reports it as in progress meanwhile.
+    /// Runs `write`, and marks `file` as having a write in progress until it returns. A write may sync, so this lets other tasks
+    /// detect a hanging disk.
     pub fn watch<T>(&self, file: SyncedFile, write: impl FnOnce() -> T) -> T {
         let _under_way = InProgress::begin(self, file);
         write()
@@ -194,7 +195,8 @@ impl SyncMonitor {
         self.log.lock().expect("no code panics while it holds this lock")
     }
 
-    /// The sync that has been in progress for longest, and for how long.
+    /// Returns the file whose current write or sync has been running the longest, and for how long. Returns `None` if no write
+    /// or sync is in progress.
     pub fn in_progress(&self, now: Instant) -> Option<(SyncedFile, Duration)> {
         let files = SyncedFile::ALL.into_iter();
         let times = files.filter_map(|file| Some((file, self.under_way_to(file, now)?)));
@@ -211,7 +213,8 @@ impl SyncMonitor {
         self.in_progress(now).is_some_and(|(_, time)| time >= stalled())
     }
 
-    /// Whether a sync hangs now, or one that hung has ended within the last `DISK_COOL_DOWN_MS`.
+    /// Whether the disk counts as stalled. It does while a write or sync has been running for at least `SYNC_STALLED_MS`, and
+    /// for `DISK_COOL_DOWN_MS` after such an operation ends.
     pub fn is_stalled(&self, now: Instant) -> bool {
         let cool_down = Duration::from_millis(DISK_COOL_DOWN_MS);
         self.hangs(now) || self.elapsed(&self.stalled_us, now).is_some_and(|since| since < cool_down)
@@ -232,7 +235,8 @@ impl SyncMonitor {
         self.clock.lock().expect("no code panics while it holds this lock")
     }
 
-    /// Encodes an instant as microseconds of running time plus one, so that 0 can mean none.
+    /// Converts `now` to the timestamp that is stored in `since_us` and `stalled_us`: the running clock's microseconds plus one,
+    /// so that 0 can mean unset.
     fn number(&self, now: Instant) -> u64 {
         u64::try_from(self.running(now).as_micros()).expect("microseconds of any uptime fit 64 bits") + 1
     }
@@ -263,8 +267,8 @@ fn stalled() -> Duration {
     Duration::from_millis(SYNC_STALLED_MS)
 }
 
-/// A guard that marks a write or sync as in progress until it is dropped. So the measurement also ends if redb panics on a
-/// corrupt file.
+/// A guard that marks a write or sync as in progress until the guard is dropped. Using a guard ends the measurement even if redb
+/// panics on a corrupt file.
 struct InProgress<'a> {
     syncs: &'a SyncMonitor,
     file: SyncedFile,

@@ -1,8 +1,9 @@
-//! How far the log and the state are on disk, shared between the two.
+//! The log indexes up to which the Raft log and the state are durable on disk. The log and the state each publish their own
+//! index here, and read the other's.
 //!
 //! # Invariants
-//! A durable checkpoint of the state never passes the flushed log, and the log is never purged past
-//! a durable checkpoint. Each side publishes its position here and reads the other's.
+//!
+//! A durable checkpoint of the state never passes the flushed log, and the log is never purged past a durable checkpoint.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -36,7 +37,7 @@ impl Watermarks {
         self.checkpointed.store(count(index), Ordering::Release);
     }
 
-    /// Counts a completed checkpoint, for the accounting of disk space.
+    /// Increments the number of completed checkpoints, which the disk space accounting reads.
     pub fn count_checkpoint(&self) {
         self.checkpoints.fetch_add(1, Ordering::AcqRel);
     }
@@ -51,7 +52,7 @@ impl Watermarks {
         &self.syncs
     }
 
-    /// Last index in the durable state.
+    /// The last log index that the state's durable checkpoint includes.
     pub fn checkpointed(&self) -> Option<u64> {
         self.checkpointed.load(Ordering::Acquire).checked_sub(1)
     }

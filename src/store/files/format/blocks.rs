@@ -19,16 +19,16 @@ use std::io::{self, Read, Write};
 
 use aspen_model::limits;
 
-/// The size limit of a snapshot's chunk, unless it is a single larger row. It is small so that building a chunk usually fits into one time
-/// slice of the scheduler, and hardly delays a client's write.
+/// The size limit of a snapshot chunk. Only a chunk with a single larger row exceeds it. The limit is small so that building a
+/// chunk usually fits into one scheduler time slice, and hardly delays client writes.
 pub(crate) const SNAPSHOT_CHUNK_MAX_BYTES: usize = 256 * 1024;
 
-/// The longest chunk that is read. A single large row can exceed the usual size of a chunk. A length above
-/// this limit is corrupt, so no memory is allocated for it.
+/// The longest chunk that a reader accepts. It is above `SNAPSHOT_CHUNK_MAX_BYTES`, because a single large row can exceed that
+/// size. A longer declared length is treated as corruption, and no memory is allocated for it.
 pub(crate) const SNAPSHOT_CHUNK_READ_MAX_BYTES: usize = limits::ENTRY_MAX_BYTES + 2 * 1024 * 1024;
 
-/// The overhead that is allowed for each operation in the stored reply to a transaction, beyond the data that the operation has
-/// read. The assertion below uses it to check that the largest such reply fits into a snapshot's chunk.
+/// Bytes of overhead allowed per operation in a transaction's stored reply, in addition to the data that the operation read. The
+/// assertion below uses it to check that the largest stored reply fits into a snapshot chunk.
 const SESSION_OP_BYTES: usize = 32;
 
 const _: () = assert!(
@@ -47,7 +47,7 @@ pub(crate) const TRAILER_BYTES: usize = 2 * size_of::<u32>() + TRAILER_CONTENT_B
 /// Length of the start: magic and version.
 pub(crate) const START_BYTES: usize = size_of::<Magic>() + size_of::<u32>();
 
-/// Length and checksum in front of a block.
+/// The size of the length and checksum fields that precede each block.
 pub(crate) const BLOCK_HEAD_BYTES: usize = 2 * size_of::<u32>();
 
 /// The part of a snapshot or backup file that an error refers to.
@@ -113,7 +113,8 @@ impl BlockError {
     }
 }
 
-/// Totals of what was written or read, which the trailer holds.
+/// The totals that the trailer stores: the numbers of rows and chunks, and a checksum over the chunks' checksums. Writers and
+/// readers both accumulate them as they go.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Totals {
     pub(crate) rows: u64,
@@ -188,7 +189,7 @@ impl<W: Write> ChunkWriter<W> {
         Ok(())
     }
 
-    /// Writes what is left, and the trailer.
+    /// Writes the last chunk and the trailer, and returns the file's totals.
     pub(crate) fn finish(&mut self) -> io::Result<Totals> {
         self.end_chunk()?;
         let content = self.totals.encode();
@@ -267,8 +268,8 @@ pub(crate) fn read_block(input: &mut impl Read, part: Part) -> Result<Option<(u3
     Ok(Some((checksum, block)))
 }
 
-/// Reads and checks the trailer, except for its first field (a block length of 0), which the caller has already read. The
-/// trailer must match `totals`, the totals of the chunks that were read, and nothing may follow it.
+/// Reads and verifies the trailer. The caller has already read its first field, a block length of 0. The trailer's totals must
+/// equal `totals`, which were counted while the chunks were read. Nothing may follow the trailer.
 pub(crate) fn read_trailer(input: &mut impl Read, totals: Totals) -> Result<(), BlockError> {
     let mut trailer = [0; TRAILER_BYTES];
     read_exact(input, &mut trailer[size_of::<u32>()..])?;

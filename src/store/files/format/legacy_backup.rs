@@ -15,7 +15,7 @@
 
 use super::blocks;
 
-/// The format number that both releases wrote.
+/// The backup format number that releases 0.1.0 and 0.1.1 both wrote.
 pub(crate) const VERSION: u32 = 1;
 
 /// The bytes of a row's creation revision, modification revision and version. These fields are the same in both layouts.
@@ -29,9 +29,11 @@ pub fn is_old_chunk(rows: &[u8]) -> bool {
     !fits(rows, take_new_row) && fits(rows, take_old_row)
 }
 
-/// Converts rows of 0.1.0 to the current layout. Returns `None` if they are cut off.
+/// Converts backup rows from the layout of release 0.1.0 to the current layout. Returns `None` if the rows are truncated or have
+/// an empty key.
 ///
-/// The lease field had no effect in that release. It becomes 0, so that the key still never expires.
+/// Each row's lease is set to 0. The lease field had no effect in 0.1.0, so the key did not expire, and with lease 0 it still
+/// does not.
 pub(crate) fn convert(mut rows: &[u8]) -> Option<Vec<u8>> {
     let mut converted = Vec::with_capacity(rows.len());
     while !rows.is_empty() {

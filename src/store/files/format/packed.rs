@@ -20,7 +20,7 @@ const LZ4: u8 = 1;
 /// The length of the header before an LZ4 block: the tag byte and the value's uncompressed length.
 const HEADER_BYTES: usize = 1 + size_of::<u32>();
 
-/// Shortest value that is compressed. Shorter ones shrink by few bytes.
+/// The shortest value that is compressed. Compressing a shorter one would save only a few bytes.
 pub(crate) const COMPRESSED_MIN_BYTES: usize = 512;
 
 /// A value is stored compressed only if that saves at least its length divided by this number. A smaller saving is not worth
@@ -30,15 +30,16 @@ const SAVING_MIN_DIVISOR: usize = 8;
 /// One byte of an LZ4 block never expands to more than this many bytes.
 const EXPANSION_MAX_FACTOR: usize = 255;
 
-/// For a value of at least this length, a few small samples are compressed first as a test. An incompressible value then costs
-/// little time and is not copied.
+/// Values of at least this length are tested first, by compressing a few small samples. If no sample shrinks, the value is left
+/// uncompressed, which saves the time and the copy of a full attempt.
 const SAMPLED_MIN_BYTES: usize = 64 * 1024;
 
 /// The number of samples that test whether a long value is compressible. They are spread evenly over the value, which is
 /// compressed if any of them shrinks.
 const SAMPLES_COUNT: usize = 4;
 
-/// Length of a sample: enough for text to repeat itself.
+/// The length of each sample that tests whether a value is compressible. It is long enough for text to contain repetitions that
+/// LZ4 can find.
 const SAMPLE_BYTES: usize = 4 * 1024;
 
 const _: () = assert!(SAMPLES_COUNT * SAMPLE_BYTES <= SAMPLED_MIN_BYTES);
@@ -54,7 +55,7 @@ pub(crate) enum ExpandError {
     Block(lz4_flex::block::DecompressError),
 }
 
-/// A value in the form in which it is logged and stored.
+/// A client's value, plain or compressed, as the Raft log and the state store it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Value<'a> {
     Plain(&'a [u8]),
@@ -114,7 +115,7 @@ impl<'a> Value<'a> {
         self.write_to(&mut out[start..]).inspect_err(|_| out.truncate(start))
     }
 
-    /// The original bytes.
+    /// Returns the uncompressed value in a new vector.
     pub(crate) fn to_vec(self) -> Result<Vec<u8>, ExpandError> {
         let mut original = vec![0; self.len()];
         self.write_to(&mut original).map(|()| original)
@@ -143,8 +144,8 @@ pub(crate) fn compress(value: &[u8]) -> Option<Vec<u8>> {
     (expanded == value).then_some(packed)
 }
 
-/// Compresses a value into the start of a longer buffer, and returns the buffer and the bytes used. Returns `None` if
-/// that saves too little.
+/// Compresses `value` into a new buffer that is longer than `value`. Returns the buffer, and the length of the header and
+/// compressed data at its start. Returns `None` if compression saves too little.
 fn shrink(value: &[u8]) -> Option<(Vec<u8>, usize)> {
     let mut buffer = vec![0; HEADER_BYTES + lz4_flex::block::get_maximum_output_size(value.len())];
     buffer[0] = LZ4;

@@ -1,12 +1,13 @@
 //! Encodes single values as checksummed records, and verifies and decodes such records.
 //!
-//! A record is a version byte, a CRC32C (little endian) over the version and the payload, and the payload in
-//! postcard. Bytes that fail their checksum must never be returned. The database's own checksums do not
-//! ensure that, because it does not verify them on each read.
+//! A record is a version byte, a CRC32C (little endian) over the version and the payload, and the payload in postcard. Bytes
+//! that fail their checksum must never be returned. redb's own checksums do not ensure that, because redb does not verify them
+//! on each read.
 //!
 //! # Invariants
-//! The header must stay stable: a change of the payload takes a new version byte, and the old one stays
-//! readable.
+//!
+//! The header layout must stay stable. A change to the payload's format needs a new version byte, and records of the old version
+//! must stay readable.
 
 use std::fmt;
 
@@ -19,7 +20,7 @@ const VERSION: u8 = 1;
 /// The length of the version and the checksum.
 const HEADER_BYTES: usize = 5;
 
-/// A record that cannot be trusted.
+/// The error for a stored record that is corrupt or was written in a newer format.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the stored {what} {} {problem}", if problem.is_corruption() { "is corrupt:" } else { "cannot be read:" })]
 pub struct DecodeRecordError {
@@ -60,7 +61,7 @@ pub enum DecodeProblem {
 }
 
 impl DecodeProblem {
-    /// Whether the bytes are not those that were written.
+    /// Whether this problem is corruption. Every problem is, except for an intact record in a newer format.
     pub fn is_corruption(&self) -> bool {
         !matches!(self, Self::Newer(_))
     }
@@ -73,7 +74,7 @@ pub fn encode_checksummed<T: Serialize>(value: &T) -> Vec<u8> {
     record
 }
 
-/// Encodes a value as a checksummed record into a buffer, which is cleared first. One buffer serves many records.
+/// Clears `buffer` and encodes `value` into it as a checksummed record. This lets the caller reuse one buffer for many records.
 pub fn encode_checksummed_into<T: Serialize>(buffer: &mut Vec<u8>, value: &T) {
     let mut record = std::mem::take(buffer);
     record.clear();
@@ -85,10 +86,11 @@ pub fn encode_checksummed_into<T: Serialize>(buffer: &mut Vec<u8>, value: &T) {
     *buffer = record;
 }
 
-/// Checks a record and decodes it. `what` names it in the error.
+/// Verifies a record's version and checksum, and decodes its payload. `what` names the record in an error.
 ///
 /// # Errors
-/// The record is not, byte for byte, one that [`encode_checksummed`] made for a `T`.
+///
+/// If `record` is not exactly what [`encode_checksummed`] produces for some `T`.
 pub fn verify_and_decode<T: DeserializeOwned>(
     what: impl fmt::Display,
     record: &[u8],

@@ -29,28 +29,28 @@ use crate::mvcc::table::Table;
 /// three times this many rows, which takes about a millisecond.
 const SPAN_ROWS: usize = if cfg!(test) { 4 } else { 1_024 };
 
-/// The most keys in a cached span. A span that later writes have grown beyond this is dropped, so the next count scans its keys
-/// again and caches them as smaller spans.
+/// The most keys in a span, a key range whose count is cached. If later writes grow a span beyond this, it is dropped from the
+/// cache. The next count then scans those keys again and caches them as smaller spans.
 const SPAN_MAX_KEYS: u64 = 4 * SPAN_ROWS as u64;
 
-/// The most revisions whose key counts are cached: one for each large list that is read at the same time.
+/// The most revisions whose key counts are cached. Large range reads that run at the same time need one each.
 const CENSUSES_MAX_COUNT: usize = 32;
 
-/// The most rows of changes that are read to derive one revision's cached key counts from another revision's. They are all read
-/// in one step, which takes a fraction of a second.
+/// The most change rows that are read to derive one revision's cached key counts from those of another revision. All these rows
+/// are read in one step, which takes a fraction of a second.
 const DERIVE_MAX_ROWS: u64 = 500_000;
 
-/// When the work of reading a change is estimated, this many bytes of it count as one more row, because they take about as long
-/// to read.
+/// Makes large changes count more against the row budget for deriving key counts. A change counts as one row, plus one for each
+/// `ROW_BYTES` of its length, because that many bytes take about as long to read as a row.
 const ROW_BYTES: usize = 512;
 
-/// A node's cached key counts, with one census for each revision, the most recently used one first.
+/// A node's cache of key counts. Each `Census` holds the counts of key ranges at one revision. The most recently used one comes first.
 #[derive(Default)]
 pub(crate) struct Censuses(Mutex<VecDeque<Census>>);
 
 #[derive(Clone, Debug)]
 struct Census {
-    /// The census counts the keys that existed just before this revision.
+    /// The cached counts cover the keys that existed just before this revision.
     before: Revision,
     spans: Arc<Mutex<Spans>>,
 }
@@ -66,7 +66,7 @@ struct Span {
     keys: u64,
 }
 
-/// A count in progress.
+/// The state of counting a range's keys, which can take several steps.
 #[derive(Clone, Debug)]
 pub(super) struct Count {
     scan: Scan,
@@ -122,9 +122,9 @@ impl Count {
 }
 
 impl Spans {
-    /// Advances `scan` without reading keys, over the cached spans that start at its position, follow each other without a gap,
-    /// and lie within its range. Adds their key counts to `total`. Returns the first key of the next cached span after the new
-    /// position.
+    /// Counts keys from the cache instead of scanning them. A span is a key range whose count is cached. While a span starts
+    /// exactly at `scan`'s position and lies within its range, adds the span's count to `total` and moves `scan` past it.
+    /// Returns the first key of the next span after the new position, if there is one.
     fn skip(&self, scan: &mut Scan, total: &mut u64) -> Option<Bytes> {
         let rest = scan.rest().clone();
         let mut reached = &rest.key;
@@ -161,8 +161,8 @@ impl Spans {
         }
     }
 
-    /// Adjusts the spans' key counts from revision `from` to revision `to`, by reading the changes in between. If that takes
-    /// more than `rows_left` rows, it returns false and leaves the counts unusable.
+    /// Updates the cached key counts from revision `from` to revision `to`, by reading the changes in between. If that takes
+    /// more than `rows_left` rows, returns false and leaves the counts unusable.
     fn move_between(
         &mut self,
         source: &Source<'_>,
@@ -196,7 +196,8 @@ impl Spans {
 }
 
 impl Censuses {
-    /// Finds or derives the cached key counts for a scan's revision. They may be empty.
+    /// Returns the cached key counts for the revision at which `scan` reads. If that revision is not cached yet, it is added,
+    /// with counts derived from another revision's or with no counts.
     fn of(&self, source: &Source<'_>, scan: &Scan) -> Result<Census, StateError> {
         let before = scan.before().revision;
         let known: Vec<Census> = lock_anyway(&self.0).iter().cloned().collect();
@@ -205,7 +206,7 @@ impl Censuses {
             None => Census { before, spans: Arc::new(Mutex::new(derive(source, scan, &known)?)) },
         };
         let mut all = lock_anyway(&self.0);
-        // Another count may have added the same revision meanwhile.
+        // A concurrent count may have added this revision to the cache while the lock was released. If so, use its entry.
         let same = all.iter().position(|census| census.before == before);
         let census = same.and_then(|same| all.remove(same)).unwrap_or(census);
         all.truncate(CENSUSES_MAX_COUNT - 1);
@@ -214,8 +215,8 @@ impl Censuses {
     }
 }
 
-/// Derives the key counts at a scan's revision from those of another revision in `known`. It picks the revision that saves the
-/// most scanning, and returns no counts if none saves any.
+/// Derives the cached key counts for `scan`'s revision from the counts of another revision in `known`. Picks the revision that
+/// saves the most scanning. Returns no counts if no revision saves any, or if there are too many changes in between.
 fn derive(source: &Source<'_>, scan: &Scan, known: &[Census]) -> Result<Spans, StateError> {
     let before = scan.before().revision;
     let usable = known

@@ -1,11 +1,13 @@
-//! Goes through the keys of a range as they were at one point of the history, and can pause anywhere.
+//! Iterates over the keys of a range as they were at one point in the history of changes. The scan can pause anywhere and resume
+//! later.
 //!
-//! A key's row, or its tombstone, names its last change. Each change names the previous one. The scan follows
-//! that chain until a change is old enough.
+//! A key's row, or its tombstone if it is deleted, points to the key's last change. Each change points to the previous one. The
+//! scan follows that chain back to the last change before the point at which it reads.
 //!
 //! # Invariants
-//! No key is both live and a tombstone. A paused scan can continue on any later state whose compacted
-//! revision is below the scan's point in the history.
+//!
+//! No key has both a live row and a tombstone. A paused scan can resume on any later state, as long as the compacted revision is
+//! below the point at which the scan reads.
 
 use std::cmp::Ordering;
 use std::iter::Peekable;
@@ -25,8 +27,8 @@ pub(crate) struct Scan {
     rest: KeyRange,
     /// The point in the history at which the scan reads: it sees only the changes before this change.
     before: ChangeId,
-    /// Set if the scan paused while it was walking back through the changes of one key, the first of `rest`. The walk resumes at
-    /// this change.
+    /// The change at which the scan resumes walking back through the history of the first key of `rest`. It is set if the scan
+    /// paused at that key.
     followed: Option<Previous>,
 }
 
@@ -34,13 +36,16 @@ pub(crate) struct Scan {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pause {
     Ended,
-    /// The visitor did not take a key. The scan continues with that key.
+    /// The `visit` callback returned false for a key. The scan resumes with that same key.
     Declined,
     OutOfRows,
 }
 
-/// One key that a scan has found: the key itself; its metadata and, if recorded, its value's length (`None` if the key is
-/// deleted); and its last change.
+/// One key that a scan has found. The tuple holds:
+///
+/// - The key.
+/// - The key's metadata, with the value's length if that is recorded. This is `None` if the key is deleted.
+/// - The key's last change.
 type Entry = (Slice, Option<(KeyMeta, Option<usize>)>, Previous);
 
 impl Scan {
@@ -56,7 +61,7 @@ impl Scan {
         self.before
     }
 
-    /// Continues at another key.
+    /// Moves the scan's position to `key`, so that the scan continues there.
     pub(super) fn move_to(&mut self, key: Bytes) {
         (self.rest.key, self.followed) = (key, None);
     }
@@ -73,7 +78,7 @@ impl Scan {
         self.run_with_lengths(tables, next, rows_left, |key, live, _| visit(key, live))
     }
 
-    /// Like [`Self::run`], but also passes each value's length, if the key's row has it.
+    /// Like [`Self::run`], but also passes each value's length to `visit`, if the key's row records that length.
     pub(crate) fn run_with_lengths(
         &mut self,
         tables: &Tables,
@@ -130,7 +135,8 @@ impl Scan {
     }
 }
 
-/// The live keys of a range, merged with its tombstones if those are wanted.
+/// An iterator over the live keys of a range, in key order. If it is created `with_deleted`, it also yields the deleted keys
+/// that still have a tombstone.
 #[expect(clippy::large_enum_variant, reason = "it lives on the stack for one scan")]
 pub(super) enum Entries {
     /// The range is a single key. It is looked up without an iterator, so the lookup need not touch the disk if the key is in memory.

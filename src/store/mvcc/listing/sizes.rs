@@ -17,13 +17,14 @@ use crate::mvcc::table::Table;
 use crate::mvcc::tables::Tables;
 use crate::mvcc::value::open_change;
 
-/// The most prefixes, and the most keys, that the reply lists. Only the largest ones are kept.
+/// The most prefixes, and the most keys, that the size report lists. Only the largest ones are kept.
 const ROWS_MAX_COUNT: usize = 200;
 
 /// A step of the scan ends once it has read this many bytes, which takes a few milliseconds.
 const STEP_MAX_BYTES: usize = 1024 * 1024;
 
-/// The fixed cost of looking up a row. These bytes count towards `STEP_MAX_BYTES` in addition to the row's length.
+/// The fixed cost of looking up a row, expressed in bytes. Each lookup counts this much towards `STEP_MAX_BYTES`, in addition to
+/// the row's length.
 const LOOKUP_BYTES: usize = 1024;
 
 /// A scan in progress that adds up the sizes of a prefix's keys and of their history.
@@ -47,7 +48,7 @@ struct Versions {
 }
 
 impl SizeScan {
-    /// Begins at the first key of a prefix.
+    /// Creates a scan of the keys under `prefix`, positioned at the first key.
     pub fn new(prefix: &KeyName) -> Self {
         let (empty, mut reply) = (SizeForm::new(&prefix.bytes), DuReplyForm::default());
         reply.total = empty.clone();
@@ -60,7 +61,8 @@ impl SizeScan {
         self.rest.is_none()
     }
 
-    /// The sizes so far.
+    /// Ends the scan and returns the sizes counted so far. If the scan is not done, the reply's `stopped_at` names the key that
+    /// it had reached.
     pub fn finish(mut self) -> DuReplyForm {
         rank(&mut self.reply.prefixes, self.group);
         rank(&mut self.reply.prefixes, self.ungrouped);

@@ -1,7 +1,7 @@
-//! Encodes the changes of checkpoints as checksummed blocks, and later writes those blocks to a database, in any number of
-//! transactions. A defragmentation uses them to bring its copy of the state up to date.
+//! Records the changes that checkpoints write, so that a defragmentation can replay them on its copy of the state. The changes
+//! are encoded as checksummed blocks, which are later applied to the copy in any number of transactions.
 //!
-//! Only the process that has encoded a block reads it, so the encoding may change.
+//! A block is read only by the process that encoded it, so the encoding may change.
 
 use std::io::{self, Write};
 
@@ -17,10 +17,11 @@ use crate::mvcc::table::Table;
 
 #[derive(Serialize, Deserialize)]
 enum Block {
-    /// Some tables are replaced or emptied, as in a restore. For each table, this holds the number of the table whose rows it
-    /// gets, or `None` if it is emptied.
+    /// Some tables are replaced or emptied, as in a restore. The array is indexed by table. Each element is the number of the
+    /// table that supplies the rows from now on, or `None` if the table is emptied.
     Moves([Option<u8>; Table::COUNT]),
-    /// A table's number and changed keys of that table. Each key has its new row, or `None` if the row is removed.
+    /// Changes to one table: the table's number, and a list of keys. Each key comes with its new row, or with `None` if the row
+    /// is removed.
     Rows(u8, Vec<(Bytes, Option<Bytes>)>),
 }
 

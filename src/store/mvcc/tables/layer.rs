@@ -10,16 +10,16 @@ use smallvec::SmallVec;
 
 use crate::mvcc::table::Table;
 
-/// Memory that a change takes beside the bytes of its key and its value.
+/// The memory that a changed row takes in addition to the bytes of its key and its value.
 const CHANGE_OVERHEAD_BYTES: usize = 128;
 
-/// The versions of a row, the oldest first. Each has its write's number and the value, which is `None` for a
+/// The versions of a row, the oldest first. Each is the number of the write that made it, and the value, which is `None` for a
 /// removal.
 pub(super) type Versions = SmallVec<[(u64, Option<Bytes>); 1]>;
 
 type Changes = BTreeMap<Bytes, Versions>;
 
-/// Changed rows, in the order of their keys.
+/// A set of changed rows in memory, sorted by key within each table. A row can have one version for each write.
 #[derive(Default)]
 pub(super) struct Layer {
     tables: RwLock<[Changes; Table::COUNT]>,
@@ -45,7 +45,7 @@ impl Layer {
         }
     }
 
-    /// Undoes the change of a row by write `at`, if that is the row's newest version.
+    /// Removes a row's newest version if write number `at` made that version. Otherwise does nothing.
     pub(super) fn roll_back(&self, table: Table, key: &Bytes, at: u64) {
         let mut tables = self.write();
         let changes = &mut tables[table.index()];
@@ -68,7 +68,7 @@ impl Layer {
         }
     }
 
-    /// Memory that its changes take, roughly.
+    /// The approximate memory that this layer's changes take.
     pub(super) fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
     }

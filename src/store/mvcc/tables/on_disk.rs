@@ -18,8 +18,7 @@ use crate::mvcc::table::Table;
 
 /// The bytes of a key or a row on disk.
 pub(crate) enum DiskSlice {
-    /// Bytes in a page of the database. They keep the read transaction open, so they must not be held for
-    /// long.
+    /// Bytes borrowed from a database page. They keep the read transaction open, so they must not be held for long.
     Page(OwnedAccessGuard<Raw>),
     /// A copy of a long row, joined from the two parts in which it is stored.
     Joined(Bytes),
@@ -36,8 +35,8 @@ impl Deref for DiskSlice {
     }
 }
 
-/// A table of the state, with its companion table on disk if it has one. A long row is stored in two parts, and the companion
-/// holds the first part, called the body (`split_rows.rs`).
+/// Reassembles a table's long rows, which are stored in two parts (`split_rows.rs`). The first part, called the body, is in a
+/// companion table on disk. This holds the table's identifier, and its companion table if it has one.
 #[derive(Clone)]
 struct Bodies(Table, Option<Arc<ReadOnlyTable<Raw, Raw>>>);
 
@@ -61,7 +60,7 @@ impl Bodies {
 type Pair = redb::Result<(OwnedAccessGuard<Raw>, OwnedAccessGuard<Raw>)>;
 type DiskRow = Result<(DiskSlice, DiskSlice), StateError>;
 
-/// Rows in the order of their keys, from either end.
+/// A double-ended iterator over a range of rows on disk, in key order.
 pub(crate) struct DiskRows(OwnedRange<Raw, Raw>, Bodies);
 
 impl DiskRows {
@@ -86,16 +85,16 @@ impl DoubleEndedIterator for DiskRows {
     }
 }
 
-/// The tables as of one transaction, all of them open.
+/// All tables on disk, opened in one read transaction.
 pub(crate) struct DiskTables {
-    // Declared before the database, so that the transaction ends before the database closes.
+    // This field is declared before `_database`, so that the read transaction ends before the database closes.
     tables: Vec<(ReadOnlyTable<Raw, Raw>, Bodies)>,
     _database: Arc<dyn Send + Sync>,
 }
 
 impl DiskTables {
-    /// Opens the tables as of the database's newest commit. `keeps_open` is the database's owner. The result holds on to it, so
-    /// that the database stays open while the tables are in use.
+    /// Opens the tables as of the database's newest commit. `keeps_open` must own the database. The result stores `keeps_open`,
+    /// so that the database stays open while the tables are in use.
     pub(crate) fn open(
         database: &Database,
         keeps_open: Arc<dyn Send + Sync>,
@@ -128,7 +127,7 @@ impl DiskTables {
         Ok(DiskRows(rows.range_owned(bounds).map_err(StateError::database)?, bodies.clone()))
     }
 
-    /// The database's count of a table's rows.
+    /// The number of rows in `table`, as recorded by the database.
     pub(crate) fn count(&self, table: Table) -> Result<u64, StateError> {
         self.tables[table.index()].0.len().map_err(StateError::database)
     }
@@ -137,7 +136,7 @@ impl DiskTables {
 /// A callback that receives a key with its new row, or with `None` if the row is removed.
 type VisitChange<'v> = &'v mut dyn FnMut(&[u8], Option<&[u8]>) -> Result<(), StateError>;
 
-/// One table in a write transaction.
+/// A table that is open for writing in a database transaction.
 pub(super) struct OpenTable<'t> {
     table: Table,
     rows: redb::Table<'t, Raw, Raw>,
@@ -154,8 +153,8 @@ impl<'t> OpenTable<'t> {
         Ok(Self { table, rows: open(table.name())?, bodies })
     }
 
-    /// Writes changes to this table. `changes` must pass each change to the callback that it is given, in key order. It is
-    /// called twice: first for the keys up to the table's last key, and then for the keys to append.
+    /// Writes changes to this table. `changes` must pass every change, in key order, to the callback that it is given. `changes`
+    /// is called twice. The first call writes the keys up to the table's last key, and the second appends the keys after it.
     pub(super) fn write(
         &mut self,
         changes: impl Fn(VisitChange<'_>) -> Result<(), StateError>,
@@ -187,7 +186,8 @@ impl<'t> OpenTable<'t> {
         }
     }
 
-    /// Appends the rows that `rows` supplies. Their keys must ascend, and follow all existing keys.
+    /// Appends rows at the end of the table. `rows` supplies them by calling the callback that it is given. Their keys must
+    /// ascend, and must be greater than all existing keys.
     fn append<T>(
         &mut self,
         rows: impl FnOnce(&mut dyn FnMut(&[u8], &[u8]) -> Result<(), StateError>) -> Result<T, StateError>,
@@ -230,8 +230,8 @@ pub(crate) fn write_changes(
     Ok(())
 }
 
-/// Appends sorted rows to a table, until they run out or reach `max_bytes`. Returns their number, and whether
-/// there may be more.
+/// Verifies sorted rows and appends them to a table, until `rows` ends or the appended rows reach `max_bytes`. Returns the
+/// number of rows appended, and whether `rows` may have more.
 pub(crate) fn append_rows<S: Deref<Target = [u8]>>(
     transaction: &WriteTransaction,
     table: Table,
@@ -254,8 +254,8 @@ pub(crate) fn append_rows<S: Deref<Target = [u8]>>(
     })
 }
 
-/// Converts the error from appending a row to a table. If the key was out of order, the database from which the rows are copied
-/// is corrupt: one of its pages is misplaced.
+/// Converts an error from appending a row into a `StateError`. A key that is out of order is reported as corruption: it means
+/// that the database being copied has a misplaced page.
 fn not_appended(table: Table, key: &[u8], error: CursorError) -> StateError {
     match error {
         CursorError::Storage(error) => StateError::database(error),

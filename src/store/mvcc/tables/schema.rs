@@ -1,4 +1,5 @@
-//! Which tables a database has: its format, their creation and replacement, and the removal of replaced ones.
+//! Manages the set of tables in a state database. It records the format number, creates and replaces tables, and deletes the
+//! replaced ones.
 
 use redb::{
     Database, ReadTransaction, ReadableDatabase, ReadableTable, TableDefinition, TableError, TableHandle,
@@ -12,14 +13,14 @@ use crate::mvcc::table::Table;
 
 pub(super) type Raw = &'static [u8];
 
-/// The database format that stores each row in one part. Release 0.1.1 uses this format, but neither writes nor checks a format
-/// number. Format 1 belongs to release 0.1.0, whose tables have other names.
+/// The format number of a database that never splits a row into two parts. Release 0.1.1 uses this layout, but neither writes
+/// nor checks a format number. The number is 2 because format 1 belongs to release 0.1.0, whose tables have other names.
 const WHOLE_ROWS_FORMAT: u32 = 2;
 
-/// The newest format, which has the tables of [`super::split_rows`].
+/// The newest database format. It may store a long row in two parts, using the additional tables of [`super::split_rows`].
 const SPLIT_ROWS_FORMAT: u32 = 3;
 
-/// The table that holds the format. It is no part of the replicated state. Must stay stable.
+/// The table that holds the database's format number. It is not part of the replicated state. Must stay stable.
 const FORMAT_TABLE: TableDefinition<(), u32> = TableDefinition::new("format");
 
 /// The name prefix of tables that were replaced and wait to be deleted. They are no part of the state.
@@ -56,7 +57,7 @@ pub(crate) fn create_all(transaction: &WriteTransaction) -> Result<(), StateErro
     create_in_format(transaction, WHOLE_ROWS_FORMAT)
 }
 
-/// Gives a database the newest format. Its rows stay as they are.
+/// Upgrades a database to the newest format, in which long rows may be stored in two parts. Existing rows are not rewritten.
 pub(crate) fn raise_format(transaction: &WriteTransaction) -> Result<(), StateError> {
     if writes_split_rows(transaction)? { Ok(()) } else { create_in_format(transaction, SPLIT_ROWS_FORMAT) }
 }
@@ -78,8 +79,8 @@ fn names_of(table: Table, splits_rows: bool) -> impl Iterator<Item = &'static st
     [table.name()].into_iter().chain(bodies_of(table).filter(|_| splits_rows))
 }
 
-/// Replaces or empties tables by renaming them, as for a restore. For each table, `below` names the table whose rows it gets, or
-/// `None` for no rows. The rows of replaced tables are deleted later.
+/// Replaces or empties tables by renaming them, as for a restore. For each table, `below` names the table that supplies its rows
+/// from now on, or `None` to empty it. Replaced tables are only marked as discarded, and their rows are deleted later.
 pub(super) fn move_tables(transaction: &WriteTransaction, below: &Below) -> Result<(), StateError> {
     if *below == SAME_BELOW {
         return Ok(());

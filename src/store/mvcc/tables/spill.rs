@@ -24,7 +24,8 @@ use crate::mvcc::error::StateError;
 use crate::mvcc::table::Table;
 use crate::runtime;
 
-/// The largest page cache of one file. Rows are mostly appended and then read in order, so more would not help.
+/// The largest page cache of one temporary database file. Its rows are mostly appended and then read in order, so a larger cache
+/// would not help.
 const CACHE_MAX_BYTES: usize = 16 * 1024 * 1024;
 
 /// The temporary file is synced each time that this many bytes of changes were added. The kernel would otherwise write the file
@@ -33,14 +34,15 @@ const SYNC_INTERVAL_BYTES: usize = 16 * 1024 * 1024;
 
 /// When and where large writes move their changes from memory to temporary files.
 pub(crate) struct SpillArea {
-    /// The memory that the changes of one write may take.
+    /// The memory that one write's changes may take before further changes go to a temporary file.
     pub(crate) threshold_bytes: usize,
     pub(crate) disk: Arc<dyn Disk>,
     /// Returns an unused path for a temporary file. If a file is left there, the node's next start deletes it.
     pub(crate) new_path: Box<dyn Fn() -> PathBuf + Send + Sync>,
 }
 
-/// The changes that one write has moved to its temporary file so far. The file is deleted with the last clone.
+/// The changes that one write has moved to its temporary file so far. The file is deleted when the last clone of this value is
+/// dropped.
 #[derive(Clone)]
 pub(super) struct Spilled {
     pub(super) tables: Arc<DiskTables>,
@@ -59,13 +61,13 @@ pub(super) struct SpillFile {
 }
 
 impl SpillArea {
-    /// Writes a layer's changes to a temporary file. If the same write has already moved `earlier` changes to a file, that file
-    /// is used. Otherwise a new file is created.
+    /// Writes a layer's changes to a temporary file. If `earlier` is set, the same write already has a file, and the changes are
+    /// added to it. Otherwise a new file is created. Fails if the file would take more than half of the free disk space.
     pub(super) fn spill(&self, layer: &Layer, earlier: Option<&Spilled>) -> io::Result<Spilled> {
         let file = earlier.map_or_else(|| self.create(), |earlier| Ok(earlier.file.clone()))?;
         let (taken_bytes, free_bytes) =
             (self.disk.allocated_bytes(&file.path)?, self.disk.free_bytes(disk::parent(&file.path))?);
-        // A row's page may be twice as large as the row.
+        // Assume that the file grows by twice the size of the changes, because a row's page may be twice as large as the row.
         let growth_bytes = 2 * layer.bytes() as u64;
         if taken_bytes + growth_bytes > free_bytes.saturating_sub(growth_bytes) {
             return Err(io::ErrorKind::StorageFull.into());
@@ -76,7 +78,8 @@ impl SpillArea {
     fn create(&self) -> io::Result<Arc<SpillFile>> {
         let path = (self.new_path)();
         let cache_bytes = self.threshold_bytes.min(CACHE_MAX_BYTES);
-        // Nothing listens to this file's corruption alarm: a corrupt page also fails its read, which stops the node.
+        // This file gets a corruption alarm that no task watches. That is enough, because reading a corrupt page also returns an
+        // error, which stops the node.
         let (database, _) =
             db::create_checked(&self.disk, &path, &path, cache_bytes, &CorruptionAlarm::default())
                 .inspect_err(|_| self.disk.discard(&path))
@@ -108,7 +111,8 @@ impl SpillFile {
     }
 }
 
-/// Turns an error of a read from the file into a failure of the disk. The state itself is intact, so it must not count as corrupt.
+/// Converts any error from reading a large write's temporary file into an I/O error. It must not be reported as corruption,
+/// because the state itself is intact.
 pub(super) fn unreadable(error: StateError) -> StateError {
     let message =
         format!("cannot read the temporary file of a large write, which a restart writes again ({error})");

@@ -12,17 +12,18 @@ use bytes::{Bytes, BytesMut};
 use crate::mvcc::encoding::ChangeId;
 use crate::mvcc::table::Table;
 
-/// The prefix of a stored row whose first part is in a second table. No ordinary checksummed row begins with these bytes,
-/// because they are not a valid postcard length. Must stay stable.
+/// The prefix that marks a stored row as split: the row's first part is in a second table. No ordinary checksummed row begins
+/// with these bytes, because they are not a valid postcard length. Must stay stable.
 const MARKER: [u8; 16] = [0xff; 16];
 
-/// The smallest page.
+/// The size of the smallest redb page.
 const PAGE_BYTES: usize = 4096;
 
 /// The bytes that a redb page with a single row needs in addition to the row's value: the page header, two lengths and the key.
 const PAGE_OVERHEAD_BYTES: usize = 12 + ChangeId::KEY_BYTES;
 
-/// The name of the table with the first parts (bodies) of a table's long rows. Must stay stable.
+/// The name of the companion table that holds the first parts (bodies) of `table`'s long rows. Returns `None` if `table` never
+/// splits its rows. The names must stay stable.
 pub(super) const fn bodies_of(table: Table) -> Option<&'static str> {
     match table {
         Table::Changes => Some("change_bodies"),
@@ -46,8 +47,8 @@ pub(super) fn rest_of(stored: &[u8]) -> Option<&[u8]> {
     stored.strip_prefix(&MARKER)
 }
 
-/// Joins the two parts of a row. It reuses the memory of the previous row in `buffer`, if that row was
-/// dropped.
+/// Joins the two parts of a row in `buffer`, and returns the complete row. If the row previously joined in `buffer` has been
+/// dropped, its memory is reused.
 pub(super) fn join(buffer: &mut BytesMut, body: &[u8], rest: &[u8]) -> Bytes {
     buffer.reserve(body.len() + rest.len());
     buffer.extend_from_slice(body);

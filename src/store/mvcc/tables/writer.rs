@@ -14,8 +14,8 @@ use crate::mvcc::table::Table;
 /// Size of the shared buffers into which keys and short rows are copied. A buffer is freed when its last slice is dropped.
 const BLOCK_BYTES: usize = 16 * 1024;
 
-/// The most written rows that are listed so that a request can be undone. If a request writes more, undoing it searches the
-/// whole newest layer in memory instead.
+/// The most rows in a request's undo list. If a request writes more rows, a rollback instead searches all of the newest
+/// in-memory layer for the request's changes.
 const WRITTEN_MAX_COUNT: usize = if cfg!(test) { 6 } else { 16 * 1024 };
 
 /// The only writer of the tables. A view that is taken from it sees all earlier writes, and no later ones.
@@ -23,14 +23,15 @@ const WRITTEN_MAX_COUNT: usize = if cfg!(test) { 6 } else { 16 * 1024 };
 pub(crate) struct TableWriter {
     #[deref]
     tables: Tables,
-    /// The rows that were written since the last [`Self::begin`], each with the number of its write.
+    /// The undo list: the rows written since the last [`Self::begin`], each as table, key and write number. It holds at most
+    /// `WRITTEN_MAX_COUNT` rows.
     written: Vec<(Table, Bytes, u64)>,
     /// Whether a batch of log entries is only partly applied to the tables, because it is in progress or has failed.
     is_partial: bool,
     /// The unused end of the shared buffer into which keys and short rows are copied. Clients' values are not copied there,
     /// because a reply that refers to one value would keep the whole buffer in memory.
     block: BytesMut,
-    /// The buffer in which short rows are encoded.
+    /// A reusable buffer in which `put_header` encodes a row.
     row: Vec<u8>,
     /// Where writes that are too large for memory create temporary files for their changes. If it is `None`, all changes stay in
     /// memory.
@@ -40,12 +41,13 @@ pub(crate) struct TableWriter {
     stays_in_memory: bool,
 }
 
-/// Where the changes since the last savepoint go.
+/// Whether the changes since the last savepoint share the newest in-memory layer with earlier changes, or have their own layer.
 #[derive(Clone, Copy)]
 enum Placement {
     /// The changes share the newest layer with earlier changes, which take `earlier_bytes` of memory.
     Shared { earlier_bytes: usize },
-    /// The changes have the newest layer to themselves, and it is moved to a temporary file whenever it is full.
+    /// The changes have the newest layer to themselves. Whenever that layer exceeds the memory threshold, its contents are moved
+    /// to a temporary file.
     OwnLayer,
 }
 
@@ -58,14 +60,14 @@ pub(crate) struct Savepoint {
 }
 
 impl Default for TableWriter {
-    /// Empty tables, in memory alone.
+    /// Creates empty tables that exist only in memory.
     fn default() -> Self {
         Self::over(OnDisk::Nothing)
     }
 }
 
 impl TableWriter {
-    /// A writer whose changes are layered over the tables on disk.
+    /// Creates a writer for the tables in `disk`. Its changes stay in memory until a checkpoint writes them to disk.
     pub(crate) fn on(disk: Arc<DiskTables>) -> Self {
         Self::over(OnDisk::There(disk))
     }
@@ -94,12 +96,13 @@ impl TableWriter {
         self.spill_area.as_ref().map_or(usize::MAX, |area| area.threshold_bytes)
     }
 
-    /// Moves changes to a temporary file if needed, so that the changes since the last savepoint take at most about twice
-    /// `spill_threshold_bytes` of memory. A write must call this between rows if its changes can be much larger than its
-    /// request, as with the deletion of a range.
+    /// Limits the memory of a large write by moving its changes to a temporary file. The changes since the last savepoint then
+    /// take at most about twice `spill_threshold_bytes`. A write must call this between rows if its changes can be much larger
+    /// than its request, as when it deletes a range.
     ///
-    /// The rows up to the threshold stay in the layer that they share with earlier writes. Later rows get a layer of their own,
-    /// and only that layer is moved to the file. So a rollback only drops that layer, and never has to change the file.
+    /// The rows up to the threshold stay in the in-memory layer that they share with earlier writes. Later rows get a layer of
+    /// their own, and only that layer is moved to the file. So a rollback can drop that layer together with the file, and never
+    /// has to edit the file.
     ///
     /// After an error, the caller must roll the request back.
     pub(crate) fn spill_if_full(&mut self) -> Result<(), StateError> {
@@ -132,9 +135,9 @@ impl TableWriter {
         self.placement = Placement::Shared { earlier_bytes: self.tables.layers[0].layer.bytes() };
     }
 
-    /// Applies a batch of log entries by running `apply`. If `apply` fails or panics, the tables permanently hold a part of the
-    /// batch, and must be neither shown to readers nor checkpointed. The exception is the error `NotInMemory`, after which
-    /// nothing has changed.
+    /// Applies a batch of log entries by running `apply`. If `apply` fails or panics, the tables are left permanently with a
+    /// partly applied batch. They must then be neither shown to readers nor checkpointed. The error `NotInMemory` is the
+    /// exception: it means that nothing has changed.
     pub(crate) fn batch<T>(
         &mut self,
         apply: impl FnOnce(&mut Self) -> Result<T, StateError>,
@@ -160,7 +163,7 @@ impl TableWriter {
         done
     }
 
-    /// Begins a request, which can be rolled back as a whole.
+    /// Begins a request. Returns the savepoint with which `roll_back` undoes the whole request.
     pub(crate) fn begin(&mut self) -> Savepoint {
         self.written.clear();
         self.stays_in_memory = false;
@@ -180,7 +183,7 @@ impl TableWriter {
         savepoint
     }
 
-    /// Undoes all that was written since a savepoint of this request.
+    /// Undoes everything written since `savepoint`, which must belong to the current request.
     pub(crate) fn roll_back(&mut self, savepoint: Savepoint) {
         let own_layers_count = self.tables.layers.len() - savepoint.layers_count;
         if own_layers_count > 0 {
@@ -224,8 +227,8 @@ impl TableWriter {
         }
     }
 
-    /// Replaces the first table of each pair by the second, which becomes empty. With `None`, the first table
-    /// is emptied. This takes constant time, and cannot be undone.
+    /// Replaces whole tables. For each pair `(table, source)`, `table` gets the rows of `source`, and `source` becomes empty. If
+    /// `source` is `None`, `table` is emptied. This takes constant time, and cannot be undone.
     pub(crate) fn replace(&mut self, replaced: &[(Table, Option<Table>)]) {
         let mut below = SAME_BELOW;
         for (table, by) in replaced {
@@ -248,23 +251,24 @@ impl TableWriter {
         unsaved.map(StackedLayer::memory_bytes).sum()
     }
 
-    /// Like [`Self::unsaved_bytes`], but does not count the oldest layer that a single batch has made oversized. Checkpointing
-    /// such a layer takes seconds, and other writes must continue meanwhile.
+    /// Like [`Self::unsaved_bytes`], but excludes the oldest oversized layer, if there is one. A layer of changes is oversized
+    /// if a single batch of log entries made it far larger than usual. Checkpointing it takes seconds, and other writes must
+    /// continue meanwhile.
     pub(crate) fn backlog_bytes(&self) -> usize {
         let oversized = self.tables.layers.iter().rev().find(|stacked| stacked.is_oversized);
         self.unsaved_bytes() - oversized.map_or(0, StackedLayer::memory_bytes)
     }
 
-    /// Marks the newest layer as oversized, and starts a new layer. It is called after a single batch has changed so much that a
-    /// checkpoint is due.
+    /// Marks the newest layer of changes as oversized, so that `backlog_bytes` can exclude it, and starts a new layer. Call this
+    /// after a single batch of log entries has changed so much that a checkpoint is due.
     pub(crate) fn end_oversized_layer(&mut self) {
         Arc::make_mut(&mut self.tables.layers)[0].is_oversized = true;
         self.written.clear();
         self.push(empty_layer());
     }
 
-    /// Freezes the changes that are not on disk, and starts a new layer for later writes. Returns `None` if
-    /// there are no such changes.
+    /// Returns the changes that are not on disk yet, for a checkpoint to write, or `None` if there are none. Later writes go to
+    /// a new layer, so the returned changes stay fixed.
     pub(crate) fn freeze(&mut self) -> Option<FrozenChanges> {
         assert!(!self.is_partial, "a checkpoint holds only complete batches");
         let layers: Vec<StackedLayer> =
@@ -279,8 +283,8 @@ impl TableWriter {
         Some(FrozenChanges { layers })
     }
 
-    /// Switches to `disk`, to which a checkpoint has written the frozen changes `saved`. Their newest layer
-    /// stays in memory as a read cache.
+    /// Completes a checkpoint that has written the changes `saved`: reads now use `disk`, which contains them. The newest layer
+    /// of `saved` stays in memory as a read cache, and all older layers are dropped.
     pub(crate) fn saved(&mut self, saved: &FrozenChanges, disk: Arc<DiskTables>) {
         let newest = saved.layers.last().expect("it has at least one layer");
         let mut layers = Vec::new();
@@ -308,7 +312,8 @@ impl TableWriter {
     }
 }
 
-/// Copies bytes into the shared buffer `block`, which is replaced if they do not fit, and returns the copy.
+/// Copies `bytes` into the shared buffer `block`, and returns the copy. If `block` has too little space left, it is first
+/// replaced by a new buffer.
 fn cut(block: &mut BytesMut, bytes: &[u8]) -> Bytes {
     if block.capacity() < bytes.len() {
         *block = BytesMut::with_capacity(BLOCK_BYTES);

@@ -31,7 +31,7 @@ use crate::types::LogId;
 use crate::wal::LOG_DIR;
 use crate::wal::import::LogImport;
 
-/// The name of the new state's file until it replaces the old state. Must stay stable.
+/// The temporary name of the migrated state's file, until that file replaces the old state file. Must stay stable.
 pub(super) const MIGRATED_STATE_FILE: &str = "state.redb.migrated";
 
 /// The format number in the metadata of release 0.1.0. Release 0.1.1 wrote the same number, although its files are different.
@@ -45,15 +45,16 @@ const CACHE_BYTES: usize = 64 * 1024 * 1024;
 pub(super) enum Stage {
     /// The metadata has format 1. Only the state file shows whether release 0.1.0 or 0.1.1 wrote the directory.
     Old,
-    /// The migration has passed its commit point.
+    /// The migration has raised the metadata's format number, which is its commit point. The new state file has not yet replaced
+    /// the old one.
     Committed,
 }
 
-/// Migrates a data directory if release 0.1.0 wrote it, and returns whether it did. The caller holds the
-/// directory's lock. `report` gets a message about the progress every few seconds, and can stop the
-/// migration.
+/// Migrates a data directory if release 0.1.0 wrote it. Returns whether a migration took place. The caller must hold the
+/// directory's lock. `report` receives a progress message every few seconds, and can return `Break` to stop the migration.
 ///
 /// # Errors
+///
 /// [`MigrationError`]. No error loses data.
 pub fn migrate(
     disk: &Arc<dyn Disk>,
@@ -80,7 +81,8 @@ pub fn migrate(
     Ok(true)
 }
 
-/// Reads the metadata of a directory that has files of the old release or of a migration. Returns `None` for all others.
+/// Returns the migration stage and the metadata of a directory that may need migrating. Such a directory has the old log file of
+/// release 0.1.0, or the state file of an unfinished migration. Returns `None` for any other directory.
 pub(super) fn stage_of(disk: &dyn Disk, dir: &Path) -> Result<Option<(Stage, Metadata)>, StorageFault> {
     let exists = |name: &str| {
         let path = dir.join(name);
@@ -103,8 +105,9 @@ pub(super) fn stage_of(disk: &dyn Disk, dir: &Path) -> Result<Option<(Stage, Met
     })
 }
 
-/// Checks that the old log continues where the old state ends. If the state is ahead of the log, returns the state's last
-/// applied entry. A crash during the installation of a snapshot can leave it so.
+/// Checks that the old log continues where the old state ends, and returns `None` if it does. A crash during a snapshot
+/// installation can instead leave the state ahead of the log. In that case, returns the ID of the state's last applied entry.
+/// Any other mismatch is reported as corruption.
 pub(super) fn state_ahead_of_log(
     disk: &dyn Disk,
     dir: &Path,
@@ -172,8 +175,8 @@ fn remove_new(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     remove_files(disk, &dir.join(LOG_DIR))
 }
 
-/// Commits the migration. The new state is renamed last, so its temporary name shows that the migration is
-/// unfinished.
+/// Commits the migration: raises the format number, removes the old log and snapshots, and renames the new state file over the
+/// old one. The rename comes last, so a file with the temporary name shows that the migration is unfinished.
 fn switch(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     // An interrupted migration may have raised the format number without making it durable, so the number is always written again.
     metadata::raise_format(disk, dir).map_err(io::Error::other)?;

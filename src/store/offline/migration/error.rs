@@ -9,7 +9,7 @@ use crate::files::disk;
 use crate::mvcc::error::StateError;
 use crate::suggest;
 
-/// What to do about corruption in a directory that is not migrated yet.
+/// Returns advice for an operator who has a corrupt data directory of release 0.1.0: repair it with that release first.
 pub(super) fn if_corrupt(dir: &Path) -> String {
     format!(
         "Keep the directory as it is. Run `{}` with release 0.1.0, which can rebuild the state from that \
@@ -39,7 +39,7 @@ pub enum MigrationError {
          is writable and its disk is healthy, then try again"
     )]
     Write(io::Error),
-    /// The new files are durable, and have not replaced the old ones yet.
+    /// The last step, which replaces the old files with the new ones, has failed. The new files are already durable.
     #[error(
         "cannot complete the migration of the data of release 0.1.0: {0}. No data is lost. Check that the data \
          directory is writable and has free space, then try again: the migration continues"
@@ -83,7 +83,7 @@ fn advice(damage: &StorageFault) -> String {
     }
 }
 
-/// Whether a full disk is the error, or one of its causes.
+/// Whether `error`, or any error in its source chain, reports a full disk.
 fn is_full(error: &io::Error) -> bool {
     let mut causes = std::iter::successors(Some(error as &dyn Error), |error| Error::source(*error));
     causes.any(|cause| cause.downcast_ref().is_some_and(disk::is_full))

@@ -25,16 +25,17 @@ pub(super) const OLD_LOG_FILE: &str = "raft.redb";
 const ENTRIES: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
 const FACTS: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
 
-/// The log is read once, in order, so the cache only has to hold inner pages.
+/// The page cache size for the old log's database. The log is read once, in order, so the cache only has to hold the B-tree's
+/// inner pages.
 const CACHE_BYTES: usize = 4 * 1024 * 1024;
 
-/// Bytes of entries that are passed on together.
+/// When the old log is copied, its entries are written to the new log in batches of about this many bytes.
 const BATCH_BYTES: usize = 2 * 1024 * 1024;
 
-/// An old log that is open. Its file never changes.
+/// The Raft log of release 0.1.0, opened read-only.
 pub(super) struct OldLog {
     path: PathBuf,
-    // Declared before the database, so that the transaction ends before the database closes.
+    // This field is declared before `_database`, so that the read transaction ends before the database closes.
     entries: ReadOnlyTable<u64, &'static [u8]>,
     _database: Database,
     pub(super) vote: Option<Vote>,
@@ -84,7 +85,8 @@ impl OldLog {
         next_index(self.last) - next_index(self.purged)
     }
 
-    /// The log ID at `index`, which may be the index of an entry in the log or of the last purged entry.
+    /// The log ID of the entry at `index`. The last purged entry's ID is still known. Returns `None` for any other entry that is
+    /// not in the log.
     pub(super) fn id_at(&self, index: u64) -> Result<Option<LogId>, StorageFault> {
         if let Some(purged) = self.purged.filter(|purged| purged.index >= index) {
             return Ok((purged.index == index).then_some(purged));
@@ -130,7 +132,7 @@ impl OldLog {
     }
 }
 
-/// The index after an entry.
+/// The log index that follows the entry `id`, or 0 if `id` is `None`.
 pub(super) fn next_index(id: Option<LogId>) -> u64 {
     id.map_or(0, |id| id.index + 1)
 }

@@ -22,13 +22,15 @@ impl<'r> Progress<'r> {
         Self { report, stage: "", done: 0, total: 0, reported_at: Instant::now() }
     }
 
-    /// Begins a stage of `total` rows, or 0 if they are not counted.
+    /// Begins a stage of the migration, and reports it. `total` is the number of rows that the stage will process, or 0 if they
+    /// are not counted.
     pub(super) fn begin(&mut self, stage: &'static str, total: u64) -> Result<(), MigrationError> {
         (self.stage, self.done, self.total) = (stage, 0, total);
         self.send()
     }
 
-    /// Counts a row.
+    /// Counts one processed row, and reports the progress if `REPORT_INTERVAL` has passed since the last report. Fails if the
+    /// `report` callback stops the migration.
     pub(super) fn advance(&mut self) -> Result<(), MigrationError> {
         self.done += 1;
         if self.reported_at.elapsed() < REPORT_INTERVAL { Ok(()) } else { self.send() }

@@ -42,10 +42,12 @@ use crate::mvcc::table::Table;
 use crate::state::store::STATE_FILE;
 use crate::types::LogId;
 
-/// The old state's page cache, which serves one lookup in the history for each key.
+/// The page cache size for the old state's database. The cache helps because converting each key needs a lookup in the old
+/// `history` table.
 const CACHE_BYTES: usize = 32 * 1024 * 1024;
 
-/// A table of release 0.1.0: its name, and its number, which is the first input to the checksum of each of its rows.
+/// A table of release 0.1.0, as its name and its number. The checksum of each of the table's rows is computed starting with that
+/// number.
 #[derive(Clone, Copy)]
 struct OldTable(&'static str, u8);
 
@@ -102,10 +104,10 @@ struct OldAdmitted {
     since_ms: u64,
 }
 
-/// An old state that is open. Its file never changes.
+/// The state file of release 0.1.0, opened read-only.
 pub(super) struct OldState {
     path: PathBuf,
-    // Declared before the database, so that the transaction ends before the database closes.
+    // This field is declared before `_database`, so that the read transaction ends before the database closes.
     transaction: ReadTransaction,
     _database: Database,
 }
@@ -113,7 +115,7 @@ pub(super) struct OldState {
 /// A callback that receives each converted row, with its table and its key.
 pub(super) type Sink<'s> = dyn FnMut(Table, &[u8], Vec<u8>) -> Result<(), MigrationError> + 's;
 
-/// What a conversion has read.
+/// A summary of the old state that was converted: its revision, its number of live keys, and the number of rows read.
 pub(super) struct Converted {
     pub(super) revision: Revision,
     pub(super) keys: u64,
@@ -121,7 +123,7 @@ pub(super) struct Converted {
 }
 
 impl OldState {
-    /// Opens the state of a data directory. Returns `None` if a later release wrote it.
+    /// Opens a data directory's state file as that of release 0.1.0. Returns `None` if a later release wrote the file.
     pub(super) fn open(disk: &dyn Disk, dir: &Path) -> Result<Option<Self>, StorageFault> {
         let path = dir.join(STATE_FILE);
         if disk.exists(&path).is_ok_and(|exists| !exists) {
@@ -138,12 +140,12 @@ impl OldState {
         Ok((!is_later).then_some(state))
     }
 
-    /// The last log entry in the state.
+    /// The ID of the last log entry that was applied to the old state.
     pub(super) fn applied(&self) -> Result<Option<LogId>, StorageFault> {
         self.fact(b"applied")
     }
 
-    /// Passes all rows of the converted state to `sink`.
+    /// Converts the old state to this build's format, and passes each converted row to `sink`.
     pub(super) fn convert(
         &self,
         progress: &mut Progress<'_>,
@@ -219,10 +221,10 @@ struct Conversion<'c, 'p, 's> {
     history: ReadOnlyTable<Raw, Raw>,
     progress: &'c mut Progress<'p>,
     sink: &'c mut Sink<'s>,
-    /// Old rows that were read.
+    /// The number of rows read from the old state so far.
     rows: u64,
-    /// How many of the changes converted so far had an undo record in the old table `history`. At the end, this must equal that
-    /// table's number of rows.
+    /// The number of converted changes that had an undo record in the old table `history`. At the end, this must equal the
+    /// number of rows in that table.
     undone: u64,
 }
 
@@ -263,7 +265,8 @@ impl Conversion<'_, '_, '_> {
         }
     }
 
-    /// Writes the new row for one change. A deletion that is already compacted gets no row.
+    /// Writes the row of `Table::Changes` for the change `at`. The link to the key's previous change comes from the old undo
+    /// record for `at`. A deletion without an undo record is already compacted, and gets no row.
     fn change(
         &mut self,
         at: ChangeId,
@@ -291,7 +294,8 @@ impl Conversion<'_, '_, '_> {
         self.put(Table::Changes, &row, &ChangeHeader { key, live, is_compressed: false, previous }, value)
     }
 
-    /// Converts the sessions, and returns their totals. Their order of use is rebuilt from the session rows, which have checksums.
+    /// Converts the client sessions, and returns their totals. The table that orders sessions by last use is not copied. It is
+    /// rebuilt from the session rows, because those have checksums.
     fn sessions(&mut self) -> Result<SessionTotals, MigrationError> {
         type Stored = (SessionRow, Result<WriteReply, KvError>);
         let OldSessionTotals { count, forgotten, next_stamp, .. } = self.old.fact(b"sessions")?;
@@ -313,7 +317,8 @@ impl Conversion<'_, '_, '_> {
         Ok(totals)
     }
 
-    /// Converts a restore that is in progress.
+    /// If a restore from a backup was in progress in the old state, converts its progress record and the keys that it has staged
+    /// so far.
     fn restore(&mut self) -> Result<(), MigrationError> {
         let Some(old): Option<OldRestoring> = self.old.fact(head::RESTORING)? else { return Ok(()) };
         let OldRestoring { id, backup_revision, revision, replace, staged, last_key } = old;
@@ -332,7 +337,8 @@ impl Conversion<'_, '_, '_> {
         staged.map(drop)
     }
 
-    /// Converts the rows of nodes, join tickets and former members. Nodes get new fields, and the others only a new checksum.
+    /// Converts the `admissions` table, which has rows for nodes, join tickets and former members. Node rows gain new fields.
+    /// The other rows keep their content, and only get a new checksum.
     fn admissions(&mut self) -> Result<(), MigrationError> {
         let converted = self.each(ADMISSIONS, "converting members and tickets", |this, key, (), content| {
             if key.first() != Some(&b'n') {
@@ -358,7 +364,8 @@ impl Conversion<'_, '_, '_> {
         converted.map(drop)
     }
 
-    /// Copies the log position, the membership, the highest node id and the last restore.
+    /// Copies the rows of the `meta` table whose content needs no conversion: the applied log ID, the membership, the highest
+    /// node ID and the record of the last restore.
     fn unchanged_facts(&mut self) -> Result<(), MigrationError> {
         let copied = self.each(META, "copying the log position", |this, name, (), content| match name {
             b"revisions" | b"sessions" | head::RESTORING => Ok(()),
@@ -367,8 +374,8 @@ impl Conversion<'_, '_, '_> {
         copied.map(drop)
     }
 
-    /// Calls `visit` with the key, header and remaining bytes of each row of a table. Returns the number of
-    /// rows.
+    /// Verifies each row of an old table, and calls `visit` with the row's key, header and remaining bytes. Progress is reported
+    /// under the name `stage`. Returns the number of rows.
     fn each<H: DeserializeOwned>(
         &mut self,
         table: OldTable,

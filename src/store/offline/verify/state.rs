@@ -1,4 +1,5 @@
-//! Verifies the state of a stopped node: every row, and the totals.
+//! Verifies the state file of a stopped node. It checks every row, and compares the stored counts of keys, leases and sessions
+//! with the actual rows.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -21,7 +22,7 @@ use crate::mvcc::tables::{DiskTables, TableWriter, Tables};
 use crate::types::{LogId, StoredMembership};
 use crate::wal::verify::VerifiedLog;
 
-/// The log position, the revisions, the counts and the membership that verifying a state's file has found.
+/// A summary of a verified state file: its applied log position, revisions, key and row counts, and membership.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StateFileSummary {
     pub(crate) applied: Option<LogId>,
@@ -62,7 +63,8 @@ pub(crate) struct Replayed {
     pub(crate) departures: BTreeMap<NodeId, Option<NodeId>>,
 }
 
-/// Computes what a state would hold after the rest of its log is applied. No file is changed.
+/// Computes what the state file at `path` would hold after applying all log entries after `applied`, including uncommitted ones.
+/// The entries are applied in memory, so no file is changed.
 pub(crate) fn after_replay(
     path: &Path,
     applied: Option<LogId>,

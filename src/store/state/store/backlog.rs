@@ -14,16 +14,18 @@ use crate::files::disk::{Appender, DiskFile};
 use crate::mvcc::tables::{FrozenChanges, encode_changes};
 use crate::state::disk_space::NoSpace;
 
-/// The changes that were checkpointed since the defragmentation began, the oldest first.
+/// A temporary file with the changes that were checkpointed since a defragmentation began, the oldest first. The defragmentation
+/// later adds them to its copy of the state.
 #[derive(Default)]
 pub(super) struct BacklogFile {
-    /// The temporary file, which is created for the first change.
+    /// The temporary file and its writer. They are `None` until the first changes are added.
     file: Option<(TemporaryFile, Appender)>,
     bytes: u64,
     failure: Option<Arc<io::Error>>,
 }
 
-/// The part of the temporary file that holds the changes from the start of a defragmentation up to one checkpoint.
+/// A read-only view of the changes that were checkpointed during a defragmentation, up to one checkpoint. They are the first
+/// `end` bytes of a temporary file.
 pub(super) struct Backlog {
     pub(super) file: Option<Arc<dyn DiskFile>>,
     /// The offset in the file at which the changes end.
@@ -48,11 +50,11 @@ impl BacklogFile {
         };
         encode_changes(changes, writer)?;
         self.bytes = temporary.reader().len()?;
-        // Without a sync, the system would write the dirty pages in a burst, which delays the log.
+        // Sync now. Otherwise the kernel would later write the dirty pages in a burst, which delays the syncs of the Raft log.
         temporary.reader().sync_data()
     }
 
-    /// All changes so far. Fails if one of them could not be written to the file.
+    /// Returns a view of all changes that were added so far. Fails if any of them could not be written to the file.
     pub(super) fn backlog(&self) -> Result<Backlog, Arc<io::Error>> {
         match &self.failure {
             Some(failure) => Err(failure.clone()),

@@ -1,4 +1,5 @@
-//! Writes a backup of the state on disk, or a snapshot of it in etcd's format. Entries continue to be applied meanwhile.
+//! Writes a copy of the state to a temporary file, either as a backup or as a snapshot in etcd's format. Log entries continue to
+//! be applied meanwhile.
 
 use std::io::{self, BufWriter, Write};
 use std::sync::Arc;
@@ -16,8 +17,8 @@ use crate::mvcc::tables::Tables;
 use crate::state::disk_space::Space;
 
 impl Store {
-    /// Takes a view of the newest state. Returns a blocking function that writes the backup, and a stream
-    /// that reads the backup while it is written.
+    /// Prepares a backup of the state as it is now. Returns a blocking function, which the caller must run to write the backup,
+    /// and a stream that reads the backup while it is being written.
     pub(crate) fn begin_backup(
         self: &Arc<Self>,
         space: Arc<Space>,
@@ -33,9 +34,9 @@ impl Store {
         )
     }
 
-    /// Prepares a faster way to read a backup's values: in their order on disk, after which they are sorted by key in a
-    /// temporary file. Returns `None` if that would not be faster, or if the disk lacks space for both the temporary file and
-    /// the backup.
+    /// Creates a `ReadAhead`, which speeds up a backup: it reads the values in their order on disk, and then sorts them by key
+    /// in a temporary file. Returns `None` if that would not be faster, or if the disk lacks space for both the temporary file
+    /// and the backup.
     fn read_ahead(&self, space: &Arc<Space>, throttle: &SharedThrottle) -> io::Result<Option<ReadAhead>> {
         let file_bytes = self.file_bytes()?;
         let keys = self.with_alarm_io(|| Ok(Head::load(&self.tables())?.keys))?;
@@ -55,8 +56,8 @@ impl Store {
         space: Arc<Space>,
         export: Export,
     ) -> io::Result<(impl FnOnce() + Send + use<>, GrowingBackup)> {
-        // Measuring the export's size needs no timeout. It repeats a scan of the state that the client has already waited for
-        // once, before it received the first byte.
+        // Unlike for a backup, measuring the size needs no timeout here. The client has already waited for the same scan of the
+        // state once, before it received the first byte.
         let measured = export.clone();
         self.begin_copy(
             space,

@@ -28,15 +28,17 @@ pub(super) const CHECKPOINT_LOG_WAIT_MS: u64 = 1_000;
 /// broken.
 const SNAPSHOT_LOG_WAIT_MS: u64 = 30_000;
 
-/// A restore replaces tables, and their old rows are deleted afterwards. This is the most rows that one transaction deletes.
+/// The most rows that one transaction deletes from a discarded table. A restore discards the tables that it replaces, and their
+/// rows are deleted afterwards in steps.
 const SWEEP_STEP_MAX_ROWS: usize = 4_000;
 
 /// The state of the checkpoint writer.
 #[derive(Default)]
 pub(super) struct Checkpointer {
-    /// The changes that were set apart for a checkpoint and wait to be written, and the log index of their last entry.
+    /// The changes that the next checkpoint transaction will write, with the log index of their last entry. Later entries do not
+    /// add to them.
     frozen: Option<(FrozenChanges, Option<u64>)>,
-    /// The changes that were checkpointed since the running defragmentation began, if there is one.
+    /// While a defragmentation runs, the temporary file that collects the changes checkpointed since it began. Otherwise `None`.
     pub(super) backlog_file: Option<BacklogFile>,
     has_stopped: bool,
 }
@@ -88,7 +90,8 @@ impl Store {
             if checkpointer.has_stopped {
                 return Ok(false);
             }
-            // An earlier checkpoint leaves its frozen changes here if its wait for the log times out.
+            // `frozen` is already set if an earlier checkpoint timed out while it waited for the log to be flushed. Those
+            // leftover changes are written first, and the loop then repeats for the newer ones.
             let is_leftover = checkpointer.frozen.is_some();
             if !is_leftover {
                 let mut writer = self.writer();
@@ -103,9 +106,9 @@ impl Store {
                 return Ok(false);
             }
             let handle = self.handle();
-            // Stop checkpoints until this one has finished, so that an error or a panic after the commit cannot cause the same
-            // changes to be written again. If the changes include a restore, writing them again would replace the restored
-            // tables with empty ones.
+            // Mark checkpoints as stopped until this one has finished. An error or a panic after the commit then leaves them
+            // stopped, so the same changes are never written twice. That matters if the changes include a restore: writing them
+            // again would replace the restored tables with empty ones.
             checkpointer.has_stopped = true;
             if let Err(error) = handle.commit(|transaction| {
                 self.update_format(transaction)?;
@@ -125,8 +128,9 @@ impl Store {
             if !is_leftover {
                 break;
             }
-            // Switch the views to the newest tables now. On a slow disk, every checkpoint may time out in its next wait for the
-            // log and return early. The views would then keep all checkpointed changes in memory.
+            // Switch readers' views to the newest tables now, not only after the loop. On a slow disk, the next iteration's wait
+            // for the log may time out every time, and return early. The views would then never be switched, and would keep all
+            // checkpointed changes in memory.
             self.move_views()?;
         }
         self.watermarks.count_checkpoint();
@@ -137,8 +141,8 @@ impl Store {
         Ok(true)
     }
 
-    /// Marks the database as having the newest format, unless the cluster still has its first cluster version. At that version,
-    /// a downgrade to release 0.1.1 is still possible.
+    /// Upgrades the database to the newest format, unless the cluster version is still `ClusterVersion::FIRST`. At that version
+    /// the old format is kept, because a downgrade to release 0.1.1 must still be possible.
     pub(super) fn update_format(&self, transaction: &WriteTransaction) -> Result<(), StateError> {
         match admissions::cluster_version(&self.admissions())? {
             ClusterVersion::FIRST => Ok(()),
@@ -146,8 +150,9 @@ impl Store {
         }
     }
 
-    /// Switches the views of unfinished replies to the newest tables, so that older tables can be freed. A view that needs compacted
-    /// revisions keeps its tables if there is memory for them.
+    /// Switches readers' open views to the newest tables, so that older tables can be freed. These views belong to replies that
+    /// are still being sent. A view that needs revisions which have since been compacted keeps its old tables, if there is
+    /// enough memory.
     fn move_views(&self) -> Result<(), StateError> {
         let _moving = self.moving_views.lock().unwrap_or_else(PoisonError::into_inner);
         let open = self.views.all();
@@ -167,11 +172,11 @@ impl Store {
         self.publish_tables(&writer);
     }
 
-    /// Waits up to `wait` for the log to be flushed up to `index`. Returns whether it is.
+    /// Blocks for up to `wait`, until the log is flushed up to `index`. Returns true if it is, and false on a timeout.
     pub(super) fn log_reaches(&self, index: Option<u64>, wait: Duration) -> bool {
         let deadline = Instant::now() + blocking(wait);
-        // After a snapshot from a peer was installed, the state can be durable beyond the flushed log. So the checkpointed index
-        // counts too.
+        // An index that is already checkpointed needs no wait either. This matters after a peer's snapshot is installed, when
+        // the state on disk can be ahead of the flushed log.
         while index > self.watermarks.flushed().max(self.watermarks.checkpointed()) {
             if Instant::now() >= deadline {
                 return false;
@@ -198,7 +203,8 @@ impl Store {
         self.checkpoint_then(|_| {})
     }
 
-    /// Like [`Self::saved_tables`], but also calls `begin` before any later checkpoint can start.
+    /// Like [`Self::saved_tables`], but also calls `begin` once the checkpoint is written. `begin` runs under the checkpointer's
+    /// lock, so no other checkpoint can come in between.
     pub(super) fn checkpoint_then(&self, begin: impl FnOnce(&mut Checkpointer)) -> io::Result<Tables> {
         let deadline = Instant::now() + blocking(Duration::from_millis(SNAPSHOT_LOG_WAIT_MS));
         loop {
@@ -233,7 +239,8 @@ impl Store {
         Ok(())
     }
 
-    /// Removes the rows of tables that a restore has replaced. Checkpoints can run between its steps.
+    /// Deletes the tables that a restore has replaced, in throttled steps, until none is left or the store closes. Between
+    /// steps, it writes a checkpoint if one is due.
     pub(super) fn sweep(&self) {
         let mut throttle = self.throttle();
         let mut saved_at = Instant::now();
@@ -265,8 +272,8 @@ impl Store {
     }
 }
 
-/// How long a thread may block. In the simulation that is zero, because time does not advance while its only
-/// thread blocks.
+/// Returns `wait` in normal builds, and zero in the simulation. The simulation's only thread must not block, because simulated
+/// time does not advance meanwhile.
 fn blocking(wait: Duration) -> Duration {
     if cfg!(madsim) { Duration::ZERO } else { wait }
 }

@@ -40,19 +40,19 @@ use crate::mvcc::tables::{Tables, append_rows, write_change_block};
 use crate::state::disk_space::Space;
 use crate::types::LogId;
 
-/// The smallest file that is defragmented periodically. The gain for a smaller file is not worth the work.
+/// The smallest state file that the periodic check defragments. For a smaller file, the gain is not worth the work.
 const DEFRAG_MIN_BYTES: u64 = 64 * 1024 * 1024;
 
-/// A file is defragmented periodically only if it is this many times larger than its rows. A factor of two is normal, because
-/// random inserts leave pages half empty and the file grows in large steps. The ratio is higher, so that a freshly defragmented
-/// file is not soon due again.
+/// The periodic check defragments the state's file only if it is more than this many times the size of its rows. Twice the size
+/// is normal, because random inserts leave pages half empty and the file grows in large steps. This threshold is higher than
+/// two, so that a freshly defragmented file is not soon due again.
 const DEFRAG_MIN_RATIO: u64 = 3;
 
-/// Disk space that must stay free beside the copy for a periodic defragmentation to begin.
+/// A periodic defragmentation begins only if this much disk space would remain free after it has copied the state.
 const DEFRAG_FREE_MIN_BYTES: u64 = 256 * 1024 * 1024;
 
-/// The name of the copy until it replaces the state's file. A copy that a crash leaves is removed at the next
-/// start.
+/// The temporary name of the state's defragmented copy, until that copy replaces the state's file. If a crash leaves the copy
+/// behind, the next start removes it.
 pub(crate) const SHRUNK_STATE_FILE: &str = "state.redb.shrunk";
 
 /// The result of a defragmentation.
@@ -64,8 +64,8 @@ pub struct Defragmented {
     pub after_bytes: u64,
 }
 
-/// Why a defragmentation failed. The node continues with the old file, unless the error is
-/// [`Self::NotDurable`], the state is corrupt, or its disk has failed.
+/// Why a defragmentation failed. The node normally continues with the old file. It exits instead after [`Self::NotDurable`], or
+/// if the state is corrupt or its disk has failed.
 #[derive(Debug, thiserror::Error)]
 pub enum DefragError {
     /// Another defragmentation is in progress.
@@ -83,10 +83,10 @@ pub enum DefragError {
         /// The disk space that is free.
         free_bytes: u64,
     },
-    /// The state was replaced, or the store is being closed.
+    /// The defragmentation was abandoned, because a peer's snapshot replaced the state or the store is closing.
     #[error("the state was replaced or closed during defragmentation")]
     Superseded,
-    /// The changes since the copy began cannot be written to their file, or read from it.
+    /// The temporary file that collects the changes checkpointed during the defragmentation cannot be written or read.
     #[error(
         "defragmentation cannot use its temporary file of recent writes: {0}. Check the disk and its free space, and try again"
     )]
@@ -94,7 +94,7 @@ pub enum DefragError {
     /// A database failed, or a row is corrupt.
     #[error(transparent)]
     State(#[from] StateError),
-    /// The new file could not be made.
+    /// The database file for the defragmented copy could not be created.
     #[error(transparent)]
     Open(#[from] StorageError),
     /// A file operation failed.
@@ -107,7 +107,7 @@ pub enum DefragError {
     NotDurable(io::Error),
 }
 
-/// The result of the last check for a mostly empty file.
+/// What the last periodic check for fragmentation found. It lets the next check avoid measuring all rows again.
 #[derive(Default)]
 pub(super) struct LastCheck {
     snapshot: Option<LogId>,
@@ -118,8 +118,9 @@ pub(super) struct LastCheck {
 }
 
 impl Store {
-    /// Defragments the state, if that frees at least `gain_min_bytes`. It first reads all of the state to estimate the copy's
-    /// size. Fails if the copy would use the disk's last reserve, which is kept for votes, checkpoints and a restart.
+    /// Defragments the state, but returns `None` without copying if that would free less than `gain_min_bytes`. With a
+    /// `gain_min_bytes` of 0, it always copies. It first reads all of the state to estimate the copy's size. Fails if the copy
+    /// would need the disk space that is reserved for votes, checkpoints and a restart.
     pub(crate) fn defragment_within(
         &self,
         space: &Space,
@@ -197,7 +198,7 @@ impl Store {
         Ok(rows.0)
     }
 
-    /// Copies the state into a new file, which takes the old one's place. It blocks until then.
+    /// Copies the state into a new file, and renames that file over the old one. The call blocks until it is done.
     pub(super) fn defragment(&self) -> Result<Defragmented, DefragError> {
         let Ok(_one) = self.shrinking.try_lock() else { return Err(DefragError::Busy) };
         let path = self.path.with_file_name(SHRUNK_STATE_FILE);
@@ -206,8 +207,8 @@ impl Store {
         let copied =
             catch_panic(|| self.copy_and_replace(&path)).map_err(|error| self.raise_alarm_for_copy(error));
         let backlog_file = self.checkpointer().backlog_file.take();
-        // The backlog is dropped outside the lock, because deleting its file is slow and would delay
-        // checkpoints.
+        // Drop `backlog_file` outside the checkpointer's lock. Dropping it deletes its temporary file, which is slow and would
+        // delay checkpoints.
         drop(backlog_file);
         if let Err(error) = copied {
             remove_leftover(&*self.disk, &path)?;
@@ -241,8 +242,9 @@ impl Store {
         copy.replace()
     }
 
-    /// Raises the alarm if the state is corrupt or its disk fails. An I/O error of the copy alone, such as a
-    /// full disk, only ends the defragmentation.
+    /// Handles an error of a defragmentation, and returns it. If the state is corrupt or its disk has failed, raises the alarm
+    /// that makes the node exit. An I/O error that affects only the new copy, such as a full disk, just ends the
+    /// defragmentation.
     fn raise_alarm_for_copy(&self, error: DefragError) -> DefragError {
         let error = match error {
             DefragError::State(error) => error,
@@ -259,8 +261,8 @@ impl Store {
     }
 }
 
-/// An upper estimate of the file size for `rows_bytes` of rows. Random rows take about one and a half times
-/// their size.
+/// An upper estimate of the size of a database file that holds `rows_bytes` of rows. The factor of two leaves a margin, because
+/// random rows take about one and a half times their size.
 fn copy_bytes(rows_bytes: u64) -> u64 {
     rows_bytes * 2
 }
@@ -281,7 +283,8 @@ struct Copy<'s> {
     store: &'s Store,
     path: PathBuf,
     handle: Arc<Handle>,
-    /// How far the copy has caught up: it contains all changes before this offset in the temporary file of checkpointed changes.
+    /// An offset in the backlog file, which collects the changes checkpointed during the defragmentation. All changes before
+    /// this offset have been added to the copy.
     caught_up: u64,
 }
 
@@ -319,9 +322,9 @@ impl Copy<'_> {
         backlog_file.ok_or(DefragError::Superseded)?.backlog().map_err(DefragError::Backlog)
     }
 
-    /// Adds the changes that were checkpointed since the copy began (the backlog), until few are left. It works in rounds of
-    /// `round_bytes`. Each round must shorten the backlog by at least half that much, and blocks checkpoints if they add changes
-    /// too fast for that.
+    /// Adds the backlog to the copy. The backlog consists of the changes that were checkpointed since the copy began. It works
+    /// in rounds of `round_bytes`, until few changes are left. Each round must shrink the backlog by at least half of
+    /// `round_bytes`. If checkpoints add changes too fast for that, they are blocked until the round reaches its goal.
     fn catch_up(&mut self) -> Result<(), DefragError> {
         let store = self.store;
         let round_bytes = store.options.unsaved_wanted_bytes() as u64;
@@ -336,7 +339,8 @@ impl Copy<'_> {
         self.write(&backlog, backlog.end)
     }
 
-    /// Adds the backlog's next blocks of changes to the copy, up to the last block that begins before the offset `until`.
+    /// Adds the next blocks of checkpointed changes from `backlog` to the copy. It starts at the offset `caught_up`, and ends
+    /// with the last block that begins before the offset `until`.
     fn write(&mut self, backlog: &Backlog, until: u64) -> Result<(), DefragError> {
         let mut blocks = SnapshotBytes::at(backlog.file.clone(), self.caught_up);
         while self.caught_up < until {
@@ -352,7 +356,8 @@ impl Copy<'_> {
         Ok(())
     }
 
-    /// Writes the rest of the backlog and renames the copy over the state's file. Checkpoints wait meanwhile.
+    /// Adds the remaining checkpointed changes to the copy, and renames the copy over the state's file. Checkpoints are blocked
+    /// meanwhile.
     fn replace(mut self) -> Result<(), DefragError> {
         let store = self.store;
         let mut checkpointer = store.checkpointer();

@@ -21,7 +21,7 @@ pub(super) struct Handle {
 }
 
 impl Handle {
-    /// The tables as they are now.
+    /// Opens a read-only view of the tables as of the database's newest commit.
     pub(super) fn tables(self: &Arc<Self>) -> Result<Arc<DiskTables>, StateError> {
         DiskTables::open(&self.database, self.clone())
     }
@@ -31,23 +31,24 @@ impl Handle {
         has_discarded(&self.database)
     }
 
-    /// Writes in one transaction, which is on disk when this returns.
+    /// Runs `write` in one write transaction, and commits it. The transaction is durable when this returns.
     pub(super) fn commit<T, E: From<StateError>>(
         &self,
         write: impl FnOnce(&WriteTransaction) -> Result<T, E>,
     ) -> Result<T, E> {
         let mut transaction = self.database.begin_write().map_err(StateError::database)?;
-        // redb's quick repair mode commits in two phases. With one phase, a flipped bit could make redb fall back to an older
-        // commit, and the log entries after that commit may already be purged. The mode also stores the allocator's state, so
-        // that the file opens quickly after a crash.
+        // Enable redb's quick repair mode, mainly because it commits in two phases. With a one-phase commit, a flipped bit could
+        // make redb fall back to an older commit. That would lose data, because the log entries after that commit may already be
+        // purged. The mode also stores the allocator's state, so that the file opens quickly after a crash.
         transaction.set_quick_repair(true);
         let written = write(&transaction)?;
         transaction.commit().map_err(StateError::database)?;
         Ok(written)
     }
 
-    /// Commits with a single sync, at a cost that does not grow with the file. Use it only for a file that a
-    /// crash discards, and call [`Self::commit`] before that file replaces the state's file.
+    /// Runs `write` in one transaction, and commits it cheaply: with a single sync, at a cost that does not grow with the file.
+    /// Use this only for a temporary database that is discarded after a crash. Call [`Self::commit`] before that database
+    /// replaces the state's file.
     pub(super) fn commit_step<T, E: From<StateError>>(
         &self,
         write: impl FnOnce(&WriteTransaction) -> Result<T, E>,
@@ -90,7 +91,7 @@ pub(super) fn create_database(
     options: StorageOptions,
     alarm: &CorruptionAlarm,
 ) -> Result<Arc<Handle>, StorageError> {
-    // Errors use the name of the state's file instead of `path`, because this file gets that name before clients read from it.
+    // Errors name the state's file instead of `path`, because this file is renamed to `STATE_FILE` before clients read from it.
     let final_path = path.with_file_name(STATE_FILE);
     let (database, file) = db::create_checked(disk, path, &final_path, options.cache(), alarm)?;
     let handle = Handle { database, file };
@@ -109,7 +110,8 @@ pub(super) fn open_existing(
     Ok(Arc::new(Handle { database, file }))
 }
 
-/// Converts an error from reading the file's content into an error of opening the storage.
+/// Converts a `StateError` that occurred while opening or creating the state's file into a `StorageError`. It distinguishes an
+/// I/O failure, a newer format, and invalid content.
 pub(super) fn content_error(path: &Path, file: &ChecksummedFile, source: StateError) -> StorageError {
     match source.with_cause(file) {
         StateError::Database(error) if crate::files::corruption::is_io_failure(&error) => {

@@ -1,11 +1,11 @@
-//! Replaces the state by a snapshot from a peer.
+//! Replaces the state with a snapshot from a peer.
 //!
-//! The new database is built while the snapshot arrives, so that Raft's installation is little more than a rename. The installation builds
-//! any part of the database that is still missing.
+//! A new database is built from the snapshot while it arrives. When Raft then installs the snapshot, little more than a rename
+//! is left to do. If the database is still incomplete at that point, the installation builds the rest.
 //!
 //! # Invariants
-//! At most one new database exists, and it belongs to one snapshot file. Work on another snapshot file
-//! replaces it.
+//!
+//! At most one new database exists, and it belongs to one snapshot file. Starting to build from another snapshot file discards it.
 
 use std::io;
 use std::path::PathBuf;
@@ -24,7 +24,8 @@ use crate::mvcc::tables::TableWriter;
 use crate::runtime;
 use crate::types::SnapshotMeta;
 
-/// Verifies a snapshot and builds its database while it arrives. It does not change the state.
+/// Verifies an arriving snapshot and builds a new database from it, as the caller calls `step` and `finish`. The current state
+/// is unchanged until Raft installs the snapshot.
 #[derive(Clone)]
 pub struct Preparation {
     store: Arc<OpenStore>,
@@ -36,27 +37,29 @@ impl Preparation {
         Self { store, bytes: incoming.reader() }
     }
 
-    /// Does one step of the build: adds up to about `STEP_MAX_BYTES` more of the snapshot to the database. It reads only within
-    /// the first `arrived_bytes` of the snapshot.
+    /// Adds the next part of the snapshot to the new database, up to about `STEP_MAX_BYTES`. It never reads beyond
+    /// `arrived_bytes`, the number of bytes received so far.
     ///
-    /// A step may add more than has arrived since the last call, so the build catches up after a resumed transfer.
+    /// A step also adds bytes that arrived before the previous call, so the build catches up after a resumed transfer.
     ///
     /// # Errors
+    ///
     /// If the snapshot is corrupt, or the disk fails or is full.
     pub fn step(&self, arrived_bytes: u64) -> BoxFuture<'static, io::Result<()>> {
         self.build(move |new| new.step(arrived_bytes))
     }
 
-    /// Builds the rest, once all `len` bytes have arrived.
+    /// Completes the new database by adding the rest of the snapshot. Call it once all `len` bytes of the snapshot have arrived.
     ///
     /// # Errors
+    ///
     /// Those of [`Self::step`], and if the snapshot is incomplete or does not match `meta`.
     pub fn finish(&self, meta: SnapshotMeta, len: u64) -> BoxFuture<'static, io::Result<()>> {
         self.build(move |new| new.finish(&meta, len).map(drop))
     }
 
-    /// Removes the new database, unless it was installed. If this is not called, the database is removed when the next snapshot
-    /// arrives or the node starts again.
+    /// Deletes the database that was built from this snapshot, unless it was installed. If this is not called, the database is
+    /// deleted when the next snapshot arrives or the node starts again.
     pub async fn end(self) {
         let Self { store, bytes } = self;
         let remove = move || {
@@ -102,8 +105,8 @@ impl Store {
         Ok(())
     }
 
-    /// Runs `work` on the new database of a snapshot. The database is created if necessary, and removed after
-    /// an error.
+    /// Runs `work` on the database that is being built from the snapshot `bytes`. If `installing` holds no database for that
+    /// snapshot, a new one is created. After an error, the database is deleted.
     fn build_new<T>(
         &self,
         installing: &mut Option<NewDatabase>,

@@ -1,6 +1,7 @@
-//! A database that is built from a snapshot step by step, while the snapshot is still arriving.
+//! Builds a database from a snapshot step by step, while the snapshot is still arriving.
 //!
-//! Every byte is verified before it is added. The file must not be renamed to the state's file until it is finished.
+//! Every byte of the snapshot is verified before it is added. The new database must not replace the node's state file until it
+//! is finished.
 
 use std::io;
 use std::path::Path;
@@ -63,7 +64,8 @@ impl NewDatabase {
         })
     }
 
-    /// Adds the rest of a complete snapshot of `len` bytes, and makes the database durable. It may be called again.
+    /// Adds the remaining rows of a snapshot that has fully arrived and is `len` bytes long. Then makes the database durable,
+    /// and returns its handle. Fails if the snapshot does not match `meta`. A repeated call returns the same handle.
     pub(super) fn finish(&mut self, meta: &SnapshotMeta, len: u64) -> io::Result<Arc<Handle>> {
         format::ensure_same(self.snapshot.meta().clone(), meta)?;
         if !self.is_finished {

@@ -1,12 +1,13 @@
-//! Runs reads for async tasks. A task reads a single key itself if the key is in memory. All other reads may
-//! block on the disk, so they never run on the runtime's worker threads.
+//! Runs reads of the store for async tasks. A task reads a single key itself if the key is in memory. All other reads may block
+//! on the disk, so they are queued for separate threads, and never run on the runtime's worker threads.
 //!
-//! One thread answers all reads that wait, because waking a thread for each costs more than the read itself. A read
-//! that is not answered for `READ_HELP_AFTER_MS` starts another thread: the disk is slow then, or hangs.
+//! Normally one thread answers all queued reads, because waking a thread for each read costs more than the read itself. If a
+//! read is not answered within `READ_HELP_AFTER_MS`, the disk is slow or hangs, and another thread starts.
 //!
 //! # Invariants
+//!
 //! - At most `READ_THREADS_MAX_COUNT` threads read, however many reads hang. A read whose task was cancelled is skipped.
-//! - The threads together leave one core to the node's tasks, so a flood of reads cannot starve writes and heartbeats.
+//! - The reading threads together leave one core to the node's tasks, so a flood of reads cannot starve writes and heartbeats.
 
 use std::borrow::Borrow;
 use std::collections::VecDeque;
@@ -29,14 +30,15 @@ use crate::state::query::{PartialResponse, Query};
 /// one from a good disk less than a millisecond.
 const READ_HELP_AFTER_MS: u64 = 2;
 
-/// The longest sleep with which a reading thread limits its CPU use. Such a sleep can delay the closing of the store.
+/// The longest time that a reading thread sleeps between two reads to limit its CPU use. The time is limited because a sleeping
+/// thread can delay closing the store.
 const REST_MAX_MS: u64 = 500;
 
 /// The number of cores that the reading threads may keep busy: all but one, and at least one.
 static READ_CORES_COUNT: LazyLock<usize> =
     LazyLock::new(|| std::thread::available_parallelism().map_or(1, |cores| cores.get().max(2) - 1));
 
-/// The reads that wait for a thread.
+/// The queue of reads that wait for a thread, and the number of threads that serve the queue.
 #[derive(Default)]
 pub(super) struct Reads(Mutex<Queue>);
 
@@ -67,8 +69,8 @@ impl Read {
 }
 
 impl OpenStore {
-    /// Runs the first step of a query. If some keys of the response remain to be read, it also returns a view of the tables,
-    /// from which later steps read them. The caller must set a timeout, because the disk may hang.
+    /// Runs a query, and returns as much of the response as one step can read. If keys remain to be read, it also returns a
+    /// `View`, which keeps them readable for later calls of `step`. The caller must set a timeout, because the disk may hang.
     pub(crate) async fn find(
         self: &Arc<Self>,
         query: impl Borrow<Query> + Send + 'static,
@@ -94,8 +96,8 @@ impl OpenStore {
         .await
     }
 
-    /// Runs the next step of a listing, which reads a range of keys in several steps, on a thread that may block. Returns
-    /// `KvError::RepliesFull` if `view` was closed to free its memory.
+    /// Continues a `Listing`, which reads a range of keys in several steps. Runs `step` with `view`'s tables on a thread that
+    /// may block, and allows it to read `max_bytes`. Returns `KvError::RepliesFull` if `view` was closed to free its memory.
     pub(crate) async fn step<T: Send + 'static>(
         self: &Arc<Self>,
         view: View,
@@ -143,11 +145,12 @@ impl OpenStore {
         answered.await.expect(ANSWERED)
     }
 
-    /// Starts another thread, unless `threads_max_count` are running or no read waits.
+    /// Starts another thread to answer queued reads, unless the queue is empty or `threads_max_count` threads are already running.
     fn start_reading(self: &Arc<Self>, threads_max_count: usize) {
         let mut queue = self.reads.lock();
         if queue.waiting.len() == queue.waiting.capacity() {
-            // All threads may hang, so the reads of cancelled tasks are removed here before the queue grows.
+            // Remove the reads of cancelled tasks before the queue grows. The reading threads would skip them, but all of those
+            // threads may be stuck on the disk.
             queue.waiting.retain(Read::is_wanted);
         }
         if queue.threads >= threads_max_count || queue.waiting.is_empty() {
@@ -193,7 +196,8 @@ impl Store {
 }
 
 impl Reads {
-    /// Takes the next read, and returns it with the number of threads. If there is none, the calling thread must exit.
+    /// Takes the next queued read, and returns it with the number of running threads. If the queue is empty, it returns `None`
+    /// and stops counting the calling thread, which must then exit.
     fn next(&self) -> Option<(Read, usize)> {
         let mut queue = self.lock();
         let next = queue.waiting.pop_front();

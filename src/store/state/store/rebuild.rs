@@ -1,6 +1,6 @@
-//! Builds a new state beside the old one, by applying log entries to a snapshot or to an empty state.
+//! Builds a new state file next to the old one, by applying log entries to a snapshot or to an empty state.
 //!
-//! The file has a temporary name until the caller renames it, so a crash leaves the old state untouched.
+//! The new file has a temporary name until the caller renames it, so a crash leaves the old state untouched.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -29,7 +29,8 @@ pub(crate) struct Rebuild {
 }
 
 impl Rebuild {
-    /// Begins with what a snapshot holds, or with an empty state.
+    /// Creates a new state file in `dir`, under a temporary name. The file starts with the content of `snapshot`, or empty if
+    /// that is `None`.
     pub(crate) fn begin(dir: &Path, snapshot: Option<(&SnapshotMeta, &SnapshotData)>) -> io::Result<Self> {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let path = dir.join(NEW_STATE_FILE);
@@ -48,7 +49,7 @@ impl Rebuild {
         Ok(Self { handle, path, tables, options })
     }
 
-    /// Begins an empty state at a path where no file is.
+    /// Creates an empty state file at `path`, which must not exist yet.
     pub(crate) fn empty(disk: &Arc<dyn Disk>, path: PathBuf, options: StorageOptions) -> io::Result<Self> {
         let handle = create_database(disk, &path, options, &CorruptionAlarm::default());
         let handle = handle.map_err(|error| match error {

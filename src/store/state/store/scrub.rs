@@ -1,8 +1,9 @@
-//! Scrubs the state: the blocks of its file, and the rows of each table.
+//! Scrubs the state: reads it again to detect corruption in the blocks of its file and in the rows of each table. A scrub runs
+//! in short steps.
 //!
 //! # Invariants
-//! A step that ends inside a table scans its rows twice: forwards to verify them, and backwards to count them
-//! again.
+//!
+//! A step that ends before the table's end scans its own rows twice: forwards to verify them, and backwards to count them again.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -22,7 +23,7 @@ use crate::types::LogId;
 /// The most bytes that one step of the scrub reads. The limit is small in tests, so that steps end in the middle of a page.
 const STEP_MAX_BYTES: u64 = if cfg!(test) { 1024 } else { SCRUB_STEP_MAX_BYTES as u64 };
 
-/// How far a scrub has come in a table.
+/// The progress of one table's scrub, which is passed from each step to the next.
 #[derive(Clone, Debug)]
 pub(crate) struct TableScrub {
     order: RowOrder,
@@ -38,7 +39,7 @@ enum Seen {
     Several,
 }
 
-/// Rows that one step has checked.
+/// The result of one step of a table's scrub: how many rows and bytes it verified, and where to continue.
 #[derive(Debug, Default)]
 pub(crate) struct ScrubbedRows {
     /// The position of the next step, or `None` at the end of the table.
@@ -77,7 +78,8 @@ impl Store {
         &self.alarm
     }
 
-    /// Checks the next rows of a table.
+    /// Runs one step of a table's scrub, which verifies the next rows. Corruption raises the store's alarm, and is returned as
+    /// the error.
     pub(crate) fn scrub_rows(&self, scrub: TableScrub) -> Result<ScrubbedRows, StorageFault> {
         let path = &self.path;
         let checked = panic_as_corruption(path, || {
@@ -123,9 +125,9 @@ fn check_rows(disk: &Arc<DiskTables>, mut scrub: TableScrub) -> Result<ScrubbedR
 
 /// Checks that a backward scan of `rows` finds as many rows as the forward scan did (`forth`).
 ///
-/// This detects a page that is at the wrong place in the tree. If a step of the scrub ends inside such a page, its forward scan
-/// has seen only ascending keys, and noticed nothing. The next step would continue after the last of those keys, and silently
-/// skip the rows in between.
+/// This detects a page that is at the wrong position in the database's B-tree. If a step of the scrub ends inside such a page,
+/// its forward scan has seen only ascending keys, and noticed nothing. The next step would continue after the last of those
+/// keys, and silently skip the rows between the page's position and its keys.
 fn check_backward_scan(
     disk: &DiskTables,
     table: Table,

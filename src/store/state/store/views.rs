@@ -1,10 +1,12 @@
 //! Views, which keep past revisions readable while a reply or watch events are being sent.
 //!
-//! A reader that holds old tables keeps their in-memory layers of changes alive, and keeps their pages on disk from being
-//! reused. A slow client must not cause that. So each checkpoint switches all views to the newest tables, whose history also has
-//! the older revisions. A view keeps its old tables only if its revision was compacted meanwhile.
+//! The state's tables consist of pages on disk and of in-memory layers of recent changes. A reader that holds an old version of
+//! the tables keeps those layers from being freed, and those pages from being reused. A slow client must not cause that. So each
+//! checkpoint switches all views to the newest tables, whose history also has the older revisions. A view keeps its old tables
+//! only if its revision was compacted meanwhile.
 //!
 //! # Invariants
+//!
 //! One memory limit covers both the layers of the newest tables and the layers that only views keep alive. If that memory is
 //! short, the oldest views are closed, so applying an entry never waits for a reader.
 
@@ -20,7 +22,7 @@ use crate::mutex::lock_anyway;
 use crate::mvcc::tables::Tables;
 use crate::runtime;
 
-/// A reader's handle to tables in which all revisions from a given one on can be read. Clones refer to the same view.
+/// A reader's handle to the state's tables, which keeps a given revision and all later ones readable. Clones refer to the same view.
 #[derive(Clone)]
 pub struct View(Arc<Held>);
 
@@ -28,7 +30,7 @@ struct Held {
     /// `None` once the view is closed.
     tables: Mutex<Option<Tables>>,
     oldest: Revision,
-    /// The time after which a compaction closes the view, even if there is memory for it.
+    /// After this time, the view is closed if its revision is compacted, even if there is enough memory to keep its old tables.
     expires_at: Option<Instant>,
 }
 
@@ -49,7 +51,7 @@ impl View {
 
     fn replace(&self, tables: Option<Tables>) {
         let old = std::mem::replace(&mut *lock_anyway(&self.0.tables), tables);
-        // Freeing the layers takes time, so it happens after the lock is released.
+        // Freeing the old tables' in-memory changes takes time, so do it after the lock is released.
         drop(old);
     }
 }
@@ -68,8 +70,8 @@ impl fmt::Debug for View {
 
 impl Drop for Held {
     fn drop(&mut self) {
-        // The tables may hold the last reference to a replaced file, and closing that file blocks on the
-        // disk.
+        // Drop the tables on another thread. They may hold the last reference to a replaced state file, and closing that file
+        // blocks on the disk.
         let tables = lock_anyway(&self.tables).take();
         runtime::hand_off(move || drop(tables));
     }
@@ -100,8 +102,8 @@ impl Views {
 
     /// Switches each view to the tables `newest`, unless the view needs a revision before `compacted`.
     ///
-    /// A view that needs such a revision keeps its old tables, or is closed if memory is short. The layers that are kept only
-    /// for such views may take `max_bytes` in total, and newer views have priority.
+    /// A view that needs such a revision keeps its old tables, or is closed if it has expired or memory is short. The in-memory
+    /// changes that only such views keep alive may take `max_bytes` in total, and newer views have priority.
     pub(super) fn move_to(&self, views: &[View], newest: &Tables, compacted: Revision, max_bytes: usize) {
         let mut counted: HashSet<usize> = newest.allocations().map(|(address, _)| address).collect();
         let mut retained_bytes = 0;

@@ -1,8 +1,8 @@
 //! Aborts a backup or a snapshot before its temporary file takes the disk space that the log needs.
 //!
-//! A snapshot for etcd holds uncompressed values, so it can be larger than the state. Clients' writes fail while a file uses the
-//! disk's reserve of free space. So before a temporary file first uses the reserve, its final length is computed, and it
-//! continues only if that length fits.
+//! The node keeps a reserve of free disk space, and clients' writes fail while a file uses that reserve. The file can be larger
+//! than the state, because a snapshot in etcd's format holds uncompressed values. So before a temporary file first uses the
+//! reserve, its final length is computed, and writing continues only if that length fits on the disk.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -12,20 +12,22 @@ use bytesize::ByteSize;
 
 use crate::state::disk_space::{NoSpace, Space};
 
-/// Bytes that are written between two checks of the free space. It is a small part of the smallest reserve.
+/// The number of bytes that are written between two checks of the free disk space. It is much less than the smallest reserve of
+/// free space that a node keeps.
 const CHECK_INTERVAL_BYTES: usize = 256 * 1024;
 
 /// The timeout for computing the final length of a backup that is already being sent. Nothing is sent during that computation,
-/// and a client gives up after 30 s without data.
+/// so it must end before the client gives up, which happens after 30 s without data.
 pub(super) const MEASURE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A writer for a backup or a snapshot that fails before it takes the disk space that the log needs.
+/// Wraps the temporary file of a backup or a snapshot. A write fails if the file would take the disk space that the log needs.
 pub(crate) struct WithinSpace<W, M> {
     file: W,
     space: Arc<Space>,
     written_bytes: u64,
     unchecked_bytes: usize,
-    /// Computes the finished file's length, or a lower bound. It reads all of the state, and so is called at most once.
+    /// Computes the finished file's length, or a lower bound for that length. This function reads the entire state, so it is
+    /// called at most once.
     measure: Option<M>,
     full: fn(NoSpace) -> io::Error,
 }
@@ -71,7 +73,8 @@ impl<W: Write, M: FnOnce() -> io::Result<u64>> Write for WithinSpace<W, M> {
     }
 }
 
-/// Counts the bytes that `copy` writes, and stops it at its first write after the timeout.
+/// Returns the number of bytes that `copy` writes, and discards those bytes. After `timeout`, `copy` is stopped at its next
+/// write, and the count so far is returned.
 pub(super) fn measure_within(
     timeout: Duration,
     copy: impl FnOnce(&mut dyn Write) -> io::Result<()>,

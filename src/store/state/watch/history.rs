@@ -1,4 +1,4 @@
-//! Reads changes from the history in their order, with a limit on the rows and bytes of each read.
+//! Reads past changes of keys from the stored history, oldest first. Each read is limited in rows and bytes.
 
 use std::ops::Bound;
 
@@ -14,10 +14,11 @@ use crate::mvcc::table::Table;
 use crate::mvcc::tables::Tables;
 use crate::mvcc::value::open_change;
 
-/// The most rows that one read of the history visits, whether a watch wants them or not. That takes a few milliseconds.
+/// The most rows that one read of the history visits, whether or not a watch wants them. Visiting this many takes a few milliseconds.
 const BATCH_MAX_ROWS: usize = 10_000;
 
-/// The most memory for the changes that one read of complete revisions returns. The last change of the read may exceed it.
+/// The memory limit for the changes that one call of `History::next` returns. The call stops once the limit is reached, so its
+/// last change may exceed the limit.
 pub(super) const BATCH_MAX_BYTES: usize = 1024 * 1024;
 
 /// The most changes of one revision that one read returns. Each registered watch gets its own list of these changes, so the list
@@ -32,7 +33,7 @@ pub(super) struct Span {
 }
 
 impl Span {
-    /// All changes of these revisions.
+    /// The span that covers all changes of the revisions from `first` to `last`, both included.
     pub(super) fn of_revisions(first: Revision, last: Revision) -> Self {
         Self { first: ChangeId { revision: first, sub: 0 }, last: ChangeId { revision: last, sub: u32::MAX } }
     }
@@ -86,7 +87,8 @@ impl Changed {
         size_of::<Event>() + self.lengths().into_iter().sum::<usize>()
     }
 
-    /// The part of [`Self::bytes`] that is in long keys and values. All watches that have read the change share one copy of those.
+    /// The part of [`Self::bytes`] that is taken by keys and values of at least `SHARED_MIN_BYTES`. All watches that have read
+    /// the change share one copy of such a key or value.
     pub(super) fn shared_bytes(&self) -> usize {
         self.lengths().into_iter().filter(|length| *length >= SHARED_MIN_BYTES).sum()
     }
@@ -100,7 +102,7 @@ fn key_value(key: &Bytes, live: KeyMeta, value: Bytes) -> KeyValue {
     KeyValue { key: key.clone(), ..read::key_value(&[], live, value) }
 }
 
-/// The result of one read of the history: the requested changes from the first on, as many as the read's limits allow. It may
+/// The result of one read of the history: the first changes of the requested span, as many as the read's limits allow. It may
 /// end in the middle of a revision.
 pub(super) struct Batch {
     pub(super) changes: Vec<Changed>,
@@ -110,7 +112,7 @@ pub(super) struct Batch {
 
 /// The result of reading complete revisions from the history.
 pub(super) enum Next {
-    /// All wanted changes up to a revision.
+    /// The changes that the reader wants, from the first requested revision up to and including `up_to`.
     Revisions { changes: Vec<Changed>, up_to: Revision },
     /// The first revision is too large for one read, and must be read in chunks.
     Large,
@@ -199,8 +201,8 @@ impl History<'_> {
                 _ => None,
             };
             let change = Changed { at, key, live: changed.live, value, previous };
-            // End this read before a change with a long key or value, so that the next read begins with that change. Watches can
-            // share one memory reservation for a long key or value only if their read contains little else.
+            // If this change has a long key or value, end the read before it, so that the next read begins with it. Watches can
+            // share one memory reservation for a long key or value only if each of their reads contains little else.
             if change.shared_bytes() > max_bytes
                 && changes.last().is_some_and(|last| last.at.revision < at.revision)
             {

@@ -1,9 +1,11 @@
-//! The inbox of a watch stream: a queue of deliveries, such as a watch's events at one revision, that wait to be sent to the client.
+//! The inbox of a watch stream: a queue of deliveries that wait to be sent to the client. A typical delivery holds one watch's
+//! events at one revision.
 //!
 //! # Invariants
-//! - All inboxes together stay within the limit of [`Inboxes`], apart from a few kilobytes each. A delivery still counts while
-//!   it is being sent, until its stream asks for the next one.
-//! - An inbox holds at most `INBOX_MAX_BYTES` of events and one delivery more. Keys and values are shared with other inboxes.
+//!
+//! - All inboxes together stay within the memory limit of [`Inboxes`], apart from a few kilobytes each. A delivery that is being
+//!   sent still counts toward that limit, until its stream asks for the next delivery.
+//! - An inbox holds at most `INBOX_MAX_BYTES` of events, plus one delivery. Keys and values are shared with other inboxes.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,10 +17,10 @@ use tokio::sync::Notify;
 use super::large::LargeRevision;
 use super::{UNCOUNTED_EVENTS_MAX_BYTES, bytes_of};
 
-/// The most deliveries that may wait on one stream. The stream gets one more slot for each of its watches.
+/// The most deliveries that may wait in one stream's inbox. The limit is raised by one for each watch on the stream.
 ///
-/// No events are lost at this limit: a watch whose delivery does not fit reads its events from the history, once its client
-/// reads again.
+/// No events are lost at this limit. If a delivery does not fit, its watch reads the events from the history once the client
+/// resumes reading.
 const INBOX_MAX_COUNT: usize = 512;
 
 /// The most memory for the events that wait on one stream.
@@ -75,7 +77,7 @@ impl Inboxes {
 
 pub(super) struct Inbox {
     queue: Mutex<Queue>,
-    /// Wakes the stream.
+    /// Wakes the inbox's stream after a delivery was put into the empty queue.
     pub(super) filled: Notify,
 }
 
@@ -84,7 +86,8 @@ pub(super) struct Queue {
     /// Deliveries with the ids of their watches.
     waiting: VecDeque<(i64, Delivery)>,
     bytes: usize,
-    /// The part of `bytes` that belongs to the delivery which was taken last.
+    /// The size of the delivery that was taken last and may still be being sent. It stays included in `bytes` until the next
+    /// call of `take`.
     taken_bytes: usize,
     /// The number of watches on the stream. The queue has an extra slot for each, because one revision can cause a delivery for
     /// every watch.
@@ -120,7 +123,8 @@ impl Queue {
         self.waiting.iter().map(|(id, _)| *id).collect()
     }
 
-    /// Adds a delivery, and returns true. If the queue is full, it adds [`Delivery::Behind`] instead, and returns false.
+    /// Queues a delivery for the watch `id`, and returns whether it fitted. If the queue is full, it queues [`Delivery::Behind`]
+    /// instead, which makes the watch read its events from the history.
     pub(super) fn put(&mut self, id: i64, delivery: Delivery) -> bool {
         let fits = self.waiting.len() < INBOX_MAX_COUNT + self.watch_count
             && self.bytes < INBOX_MAX_BYTES

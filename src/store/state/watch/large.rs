@@ -1,10 +1,11 @@
-//! Revisions that are too large to be held in memory, such as the deletion of a million keys.
+//! Reads the watch events of revisions that are too large to hold in memory, such as the deletion of a million keys.
 //!
-//! The thread that serves live watches scans such a revision once, to find the span of it that concerns each watch. A watch
-//! then reads its span in chunks, as fast as its client takes them.
+//! The thread that delivers live changes scans such a revision once, to find the first and the last change that concern each
+//! watch. Each watch then reads that span in chunks, as fast as its client receives them.
 //!
 //! # Invariants
-//! A reader holds one chunk, however slow its client is.
+//!
+//! A reader holds one chunk in memory, however slow its client is.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,14 +21,16 @@ use super::{Watched, WatchedState};
 use crate::mvcc::error::StateError;
 use crate::state::store::View;
 
-/// The most memory for one chunk, not counting its last event. An HTTP stream buffers more than that anyway.
+/// The most memory for one chunk of events, not counting its last event. Smaller chunks would save little, because an HTTP
+/// stream buffers more than this anyway.
 pub(super) const CHUNK_MAX_BYTES: usize = 128 * 1024;
 
 /// How long a large revision stays readable for a watch even if it is compacted. That is enough to send a gigabyte over a slow
 /// network. It also limits how long a stalled client keeps the database from reusing pages.
 const RETAINED_MAX_MS: u64 = 120_000;
 
-/// Keeps a revision and the previous values of its keys readable for the watches that are sending it.
+/// Returns a view that keeps `revision` and the previous values of its keys readable while watches send its events. If the
+/// revision is compacted, the view may be closed after `RETAINED_MAX_MS`, or earlier if memory is short.
 pub(super) fn retain(state: &WatchedState, revision: Revision) -> View {
     state.view(Revision(revision.0 - 1), Duration::from_millis(RETAINED_MAX_MS))
 }
@@ -51,7 +54,7 @@ impl LargeRevision {
 /// Why the rest of a large revision cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ChunkError {
-    /// The revision was compacted, and the time or the memory to keep it readable for watches has run out.
+    /// The revision was compacted. A view kept it readable for watches, but that view has expired or was closed to free memory.
     #[error("the revision was compacted while its events were read; the oldest revision is {oldest}")]
     Compacted {
         /// The oldest revision that can be watched.
@@ -64,8 +67,9 @@ pub enum ChunkError {
 
 /// Reads the events of a large revision in chunks. A clone continues from the same position.
 ///
-/// Two readers can return the same event with and without its previous value. That happens if the history is compacted at
-/// exactly this revision: the previous values can then be read only until the view that retains them is closed.
+/// One reader may return an event with its previous value, and another reader the same event without it. That happens if the
+/// history is compacted at exactly this revision. The previous values then stay readable only until the view `large.retained` is
+/// closed.
 #[derive(Clone)]
 pub struct Chunks {
     state: Arc<WatchedState>,
@@ -81,10 +85,11 @@ impl Chunks {
         Self { state, rest: Some(large.span), large, recipient, memory: ReplyShare::default() }
     }
 
-    /// The next events, at least one; `None` after the last.
+    /// Reads the next chunk of events, which is never empty. Returns `None` after the last chunk.
     ///
     /// # Errors
-    /// [`ChunkError`].
+    ///
+    /// Returns a [`ChunkError`] if the revision was compacted or the state cannot be read.
     pub async fn next(&mut self) -> Result<Option<Vec<Event>>, ChunkError> {
         self.recipient.end_sending();
         while let Some(span) = self.rest {
@@ -127,7 +132,8 @@ pub(super) struct Spans {
 }
 
 impl Spans {
-    /// Scans a revision to find the span of each of these watches. It blocks. Returns `None` if the revision is compacted.
+    /// Scans `revision` to find, for each of `watches`, the first and the last change that concern it. Blocks on the disk.
+    /// Returns `None` if the revision is compacted.
     pub(super) fn find(
         state: &WatchedState,
         revision: Revision,
@@ -159,7 +165,8 @@ impl Spans {
         Ok(Some(spans))
     }
 
-    /// The span for a watch; `None` if no change concerns it. A watch that began during the scan reads the whole revision.
+    /// Returns the span of changes that a watch must read, or `None` if no change concerns it. For a watch that the scan did not
+    /// cover because it began later, returns the entire revision.
     pub(super) fn of(&self, watched: &Watched) -> Option<Span> {
         self.numbers.get(watched).map_or(Some(self.whole), |number| self.found[*number].1)
     }

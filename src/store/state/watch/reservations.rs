@@ -1,11 +1,12 @@
-//! Reserves the memory for events that are read from the history, so that slow watchers do not delay fast ones.
+//! Reserves memory for the events that watches read from the history, in such a way that slow clients do not delay fast ones.
 //!
 //! Watches that send the same long value share one reservation. Slow clients together get only a part of the memory.
 //!
 //! # Invariants
+//!
 //! Besides the shared keys and values, a watch that shares a reservation holds at most `UNCOUNTED_EVENTS_MAX_BYTES` of events.
-//! If the code that encodes events for a client copies more than that of a long value, it must charge the copy to a memory
-//! budget.
+//! Encoding the events for a client may copy a long value. If it copies more than `UNCOUNTED_EVENTS_MAX_BYTES`, the encoder must
+//! charge the copy to a memory budget.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -24,14 +25,16 @@ use crate::mvcc::encoding::ChangeId;
 /// Time after which a watch stops waiting for memory and reads the history again, so that it notices a compaction.
 const MEMORY_WAIT_MS: u64 = 30_000;
 
-/// A client is slow if it takes longer to read its events than this time, plus the time for their bytes at `FAST_BYTES_PER_MS`.
+/// The time that a fast client may take to read a batch of events, in addition to their transfer time at `FAST_BYTES_PER_MS`. A
+/// client that takes longer counts as slow.
 const FAST_DELAY_MS: u64 = 250;
 const FAST_BYTES_PER_MS: u64 = 2_000;
 
 /// A future that waits for memory, and resolves to the reserved share. It resolves to `None` if the wait times out.
 type Grant = BoxFuture<'static, Option<ReplyShare>>;
 
-/// Holds a position in the queue for memory, and then the memory itself, until its last clone is dropped.
+/// A request for memory that several watches can share. It first holds a position in the queue for memory, and then the granted
+/// memory. Dropping the last clone releases whichever it holds.
 pub(super) type Reservation = Shared<Grant>;
 
 /// The client of a watch stream: its identity in the fair queue for memory, and whether it reads slowly.
@@ -60,14 +63,14 @@ impl Recipient {
     }
 }
 
-/// The memory for events that were read from the history and are not sent yet.
+/// The memory budget for events that were read from the history and are not sent yet.
 pub(crate) struct Reservations {
     pub(super) memory: FairQueue,
     /// Limits the part of `memory` that slow clients may hold. A slow client waits in this queue first, and then in `memory`.
     slow_part: FairQueue,
-    /// The reservations that further watches may share. The map's key consists of the change's ID, the size of its long keys and
-    /// values, and whether the clients are slow. The size can differ for the same change, because some watches also hold the
-    /// previous value.
+    /// The existing reservations for long keys and values, which other watches may share. The map's key has three parts: the
+    /// change's ID, the size of its long keys and values, and whether the clients are slow. The size can differ for the same
+    /// change, because some watches also hold the previous value.
     joinable: Mutex<BTreeMap<(ChangeId, usize, bool), WeakShared<Grant>>>,
 }
 

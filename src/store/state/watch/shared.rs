@@ -1,4 +1,4 @@
-//! Keeps one copy of each long key or value that watches have read, while any of them holds it.
+//! Lets watches share one in-memory copy of each long key or value that they read. The copy is freed when no watch holds it any more.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -32,12 +32,14 @@ impl AsRef<[u8]> for Owner {
 }
 
 impl SharedBytes {
-    /// The key in the row of a change. All watches share one copy of a long key.
+    /// Returns `key`, which lies within `row`, as `Bytes`. `row` is the stored row of the change `at`. All watches get the same
+    /// copy of a long key.
     pub(super) fn key(&self, at: ChangeId, row: &Slice, key: &[u8]) -> Bytes {
         if key.len() < SHARED_MIN_BYTES { row.part(key) } else { self.share(Name::KeyOf(at), key.into()) }
     }
 
-    /// The uncompressed value in the row of a change. All watches share one copy of a long value.
+    /// Returns `value`, which lies within `row`, uncompressed. `row` is the stored row of the change `at`. All watches get the
+    /// same copy of a long value.
     pub(super) fn value(
         &self,
         at: ChangeId,
@@ -52,8 +54,7 @@ impl SharedBytes {
     }
 
     fn share(&self, name: Name, part: Cow<'_, [u8]>) -> Bytes {
-        // The lock is held while the copy is made, so that two readers cannot each make one. Only one copy is charged to the
-        // memory budget.
+        // Hold the lock while copying, so that two readers cannot each make a copy. The memory budget is charged for only one.
         let mut copies = self.0.lock().expect("no code panics while it holds this lock");
         let known = copies.get(&name).and_then(Weak::upgrade);
         // Compare the bytes before sharing the known copy: after a restore, the same change ID can refer to a different row.

@@ -1,9 +1,10 @@
 //! Tracks the watches of one client stream, and produces their notifications: events, compactions and progress.
 //!
 //! # Invariants
-//! Progress is reported only when no earlier event is waiting to be reported. The reported revision is never below a watch's
-//! position, which is the last revision that the watch has read, or at first the revision before its start. Otherwise a client
-//! that resumes after the reported revision would get events twice.
+//!
+//! Progress is reported only when no earlier event is waiting to be reported. The reported revision is never below the last
+//! revision that a watch has read. If a watch has read none yet, the lower bound is the revision before its start. Otherwise a
+//! client that resumes after the reported revision would get events twice.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::pin::pin;
@@ -21,7 +22,8 @@ use crate::mvcc::error::StateError;
 #[cfg(madsim)]
 use crate::testing::planted::{self, Bug};
 
-/// One read of the history takes at most 1/64 of the memory for all such reads, so that many watches can catch up at once.
+/// The memory budget for reads of the history is divided by this number to limit the size of one read. That lets many watches
+/// catch up at once.
 const BATCHES_MIN_COUNT: usize = 64;
 
 /// The watches of one stream.
@@ -30,7 +32,7 @@ pub struct WatchStream {
     inbox: Arc<Inbox>,
     /// The open watches, by the ids that the client uses.
     open: BTreeMap<i64, OpenWatch>,
-    /// The watches that wait to read the history.
+    /// The IDs of the watches that must catch up from the history, in the order in which they will read it.
     behind: VecDeque<i64>,
     /// The read of the history that is in progress, with the id of its watch. The stream reports nothing else until that read
     /// has finished.
@@ -46,14 +48,15 @@ struct OpenWatch {
     watched: Arc<Watched>,
     /// The watch's number in the registry of live watches, or `None` while it catches up from the history.
     number: Option<u64>,
-    /// The first revision that is delivered to the watch live, or the next one that it reads from the history.
+    /// If the watch is registered, the first revision that is delivered to it live. Otherwise, the next revision that it must
+    /// read from the history.
     from: Revision,
     _open: Arc<()>,
 }
 
 impl OpenWatch {
-    /// Whether `progress` may be reported for this watch. A client that resumes after that revision must get no event twice, and
-    /// no event from before the watch's start.
+    /// Whether the revision `progress` may be reported to this watch's client, which is the case if it is at least `from` minus
+    /// one. A client that resumed after an earlier revision could get events twice, or events from before the watch's start.
     fn may_report(&self, progress: Revision) -> bool {
         #[cfg(madsim)]
         if planted::has(Bug::ProgressBelowStart) {
@@ -63,7 +66,7 @@ impl OpenWatch {
     }
 }
 
-/// The result of a read for one watch.
+/// The result of reading one watch's next events from the history.
 enum Read {
     Events { events: Vec<Event>, up_to: Revision, memory: ReplyShare },
     Large(LargeRevision),
@@ -100,7 +103,7 @@ impl WatchStream {
         newest
     }
 
-    /// Ends a watch. It reports nothing more.
+    /// Ends the watch `id`, which then reports nothing more. Returns false if no such watch is open.
     pub fn remove(&mut self, id: i64) -> bool {
         let is_open = self.open.contains_key(&id);
         if is_open {
@@ -141,15 +144,16 @@ impl WatchStream {
         idle.map(|id| (id, seen)).collect()
     }
 
-    /// A reader of the events of [`Notification::Large`].
+    /// Returns a reader for the events of a [`Notification::Large`], which yields them in chunks.
     pub fn chunks(&self, large: LargeRevision) -> Chunks {
         Chunks::new(self.state.clone(), self.recipient, large)
     }
 
-    /// Waits for the next notification, without a timeout. Dropping the future loses nothing. The call releases the memory of the previous
-    /// notification, so the caller must have sent that one.
+    /// Waits for the next notification, without a timeout. Dropping the future loses nothing. The caller must have sent the
+    /// previous notification to the client, because this call releases the memory reserved for it.
     ///
     /// # Errors
+    ///
     /// Fails if the state cannot be read.
     pub async fn next(&mut self) -> Result<Notification, StateError> {
         #[cfg(madsim)]
@@ -224,8 +228,9 @@ impl WatchStream {
                 (Some(Notification::Large { id, large }), revision)
             }
             Read::Compacted => {
-                // A new watch can begin at `oldest`, so it must be later than the revision that could not be read. The compacted
-                // revision is not always late enough: after an import, even that revision cannot be watched.
+                // The client may start a new watch at `oldest`, so `oldest` must be later than the revision that could not be
+                // read. The revision of the last compaction is not always late enough: after an import, even that revision
+                // cannot be watched.
                 let oldest = self.state.summary().compacted().max(self.open[&id].from.next());
                 self.remove(id);
                 return Some(Notification::Compacted { id, oldest });
@@ -237,7 +242,8 @@ impl WatchStream {
         notification
     }
 
-    /// Registers a watch for live delivery from a revision on. If delivery has passed that revision, the watch reads the history first.
+    /// Registers the watch `id` for live delivery from the revision `from` on. If live delivery has already passed that
+    /// revision, the watch is queued to read the history instead.
     fn register(&mut self, id: i64, from: Revision) {
         let watch = self.open.get_mut(&id).expect("the watch has not ended");
         let watcher = Watcher { id, watched: watch.watched.clone(), from, inbox: self.inbox.clone() };
@@ -250,8 +256,8 @@ impl WatchStream {
         }
     }
 
-    /// Returns the revision with which to answer the client's progress request, or `None` if there is no request or the watches
-    /// are not that far yet. Call it only while no watch is reading the history.
+    /// Returns the revision with which to answer the client's progress request. Returns `None` if there is no request, or if
+    /// some watch has not caught up yet or begins at a future revision. Call it only while no watch is reading the history.
     fn progress(&self) -> Option<Revision> {
         let asked = self.progress_of?;
         if self.open.is_empty() {
@@ -281,7 +287,8 @@ async fn read_from(
     watched: Arc<Watched>,
     from: Revision,
 ) -> Result<Read, StateError> {
-    // A revision is published in the summary only after its tables are published. So the tables that are read below include `newest`.
+    // The store publishes new tables before it publishes their revision in its summary. So the tables that are read below
+    // include the revision `newest`.
     let newest = state.summary().revision();
     let wanted = watched.clone();
     let max_bytes = BATCH_MAX_BYTES.min(state.reservations.memory.usage().capacity / BATCHES_MIN_COUNT);

@@ -1,8 +1,8 @@
 //! Runs each watch's reads of the history in a separate task.
 //!
-//! A watch stream is polled only while its client takes events. If a read ran inside the stream's own future, a stalled client
-//! could hold one of the few permits to read the history indefinitely. The read would also lose its position in the queue
-//! whenever the wait for the next event is cancelled.
+//! A watch stream is polled only while its client receives events. If a read ran inside the stream's own future, a stalled
+//! client could indefinitely hold one of the few permits to read the history. The read would also lose its position in the queue
+//! for a permit whenever `WatchStream::next` is cancelled.
 
 use std::io;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use super::reservations::Recipient;
 use crate::mvcc::error::StateError;
 use crate::runtime;
 
-/// The handle of a task, which aborts the task when it is dropped.
+/// A handle to a spawned task. Dropping the handle aborts the task.
 pub(super) struct Task<T>(JoinHandle<Result<T, StateError>>);
 
 impl<T: Send + 'static> Task<T> {
@@ -57,8 +57,8 @@ pub(super) async fn read_history<T: Send + 'static>(
             let reading = runtime::blocking(move || {
                 (source.read_tables(|tables| read(&source.history(tables))), permit)
             });
-            // The permit to read is held until the result has reserved its memory or is dropped. So only a few results at a time
-            // take memory without a reservation.
+            // Keep the read permit until the result has a memory reservation or is dropped. There are few permits, so only a few
+            // results at a time take unreserved memory.
             let (result, permit) = reading.await.map_err(task_error)?;
             let result = result?;
             let reservation = reserved.or_else(|| state.reservations.reserve(recipient, changes_in(&result)));

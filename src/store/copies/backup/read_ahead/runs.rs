@@ -1,5 +1,5 @@
-//! Sorted runs of rows in a temporary file, which only this process reads. Each row is preceded by its rank,
-//! which is its key's position in the batch, and by its length.
+//! Stores a backup's prefetched rows in a temporary file, which only this process reads. The rows are grouped into runs, each
+//! sorted by key. Each row is preceded by its rank (its key's position in the current batch of keys) and its length.
 
 use std::cmp::Reverse;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -26,7 +26,7 @@ pub(super) struct Runs {
     file: TemporaryFile,
     writer: Box<dyn Write + Send>,
     written_bytes: u64,
-    /// The ID of the first change among the rows that are being collected for the next sorted run.
+    /// The change ID of the first row in the run that is being collected, or `None` if no run is being collected.
     open_from: Option<ChangeId>,
     /// The rows of the newest run, while they are collected and until they are written to the file.
     rows: Vec<u8>,
@@ -39,7 +39,8 @@ struct Run {
     first: ChangeId,
     place: Range<u64>,
     reader: Option<BufReader<Section>>,
-    /// The position in the batch of the next row's key, if that number was read already.
+    /// The rank (the key's position in the batch) of this run's next row. It is `Some` if the rank has been read from the file,
+    /// but the row itself has not.
     next_rank: Option<u32>,
 }
 
@@ -79,7 +80,7 @@ impl Runs {
         self.index.push((rank, start..self.rows.len()));
     }
 
-    /// The memory of the rows that are collected for the next sorted run.
+    /// The bytes of memory taken by the rows collected for the next sorted run, including their index.
     pub(super) fn open_bytes(&self) -> usize {
         self.rows.len() + size_of_val(self.index.as_slice())
     }
@@ -114,8 +115,8 @@ impl Runs {
         Ok(())
     }
 
-    /// Reads the row of a change, or returns `None` if no run has it. `rank` is its key's position in the batch, and must grow
-    /// from call to call. All runs share `memory_bytes` for their buffers.
+    /// Reads the row that `change` wrote from the temporary file, or returns `None` if no run has it. `rank` is the position of
+    /// the row's key in the batch, and must grow from call to call. `memory_bytes` is divided among the runs' read buffers.
     pub(super) fn take(
         &mut self,
         change: ChangeId,

@@ -1,9 +1,9 @@
-//! Walks the trees of a bbolt database, and trusts none of its bytes.
+//! Walks the B+ trees of a bbolt database. The file is untrusted input, so every offset and length in it is checked.
 //!
 //! # Invariants
-//! - A walk holds the element tables of one path from the root, and one row.
-//! - A walk visits no more pages than the database has, and the rows of a leaf do not overlap. So its time is linear in
-//!   the file's length, even if the pages form a cycle.
+//! - A walk keeps in memory only one row, and the element tables of the nodes on one path from the root.
+//! - A walk visits no more pages than the database has, and the rows of a leaf do not overlap. So its time is linear in the
+//!   file's length, even if the pages form a cycle.
 
 use std::io::{BufReader, Read, Seek};
 use std::ops::RangeInclusive;
@@ -26,8 +26,9 @@ const DEPTH_MAX_COUNT: usize = 48;
 /// The longest key, which is bbolt's own limit.
 const ROW_KEY_MAX_BYTES: u32 = 32 * 1024;
 
-/// The longest value that is read from etcd's database. It is above Aspen's own limit for two reasons. The error for an
-/// oversized value can then name its key, and an oversized value that etcd has since deleted does not prevent the restore.
+/// The longest value that is read from etcd's database. It is above Aspen's own limit for two reasons. An oversized value can
+/// still be read, so the error can name its key. And an oversized value that etcd has since deleted does not prevent the
+/// restore.
 const ROW_VALUE_MAX_BYTES: usize = 4 * limits::REQUEST_CEILING_BYTES;
 
 /// A byte range in the database file.
@@ -57,8 +58,8 @@ struct Level {
     elements: Bytes,
     /// The offset of the first of `elements` in the file.
     offset: u64,
-    /// The file offsets in this node that lie after all keys and values visited so far. The next row must be within them, so
-    /// that rows cannot overlap.
+    /// The byte range of this node that lies after all keys and values visited so far, as file offsets. The next row must lie
+    /// within it, so that rows cannot overlap.
     unused: std::ops::Range<u64>,
 }
 
@@ -84,7 +85,8 @@ pub(crate) struct Database<R> {
 }
 
 impl<R: Read + Seek> Database<R> {
-    /// Reads the meta pages of a file of this length.
+    /// Opens the bbolt database in `file`, which is `length` bytes long. It reads both meta pages, and uses the second only if
+    /// that is valid and newer.
     pub(crate) fn open(mut file: R, length: u64) -> Result<Self, ReadError> {
         let mut meta_at = |offset: u64| {
             let mut page = [0; Meta::BYTES];

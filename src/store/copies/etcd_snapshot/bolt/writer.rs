@@ -14,11 +14,12 @@ use super::{
     BRANCH, BUCKET, BUCKET_BYTES, ELEMENT_BYTES, FREELIST, HEADER_BYTES, Header, LEAF, META_PAGES_COUNT, Meta,
 };
 
-/// The number of pages that a leaf takes, unless it has a single row that needs more. With leaves of one page, a row of just
-/// over half a page would waste the rest of that page.
+/// The most pages that a leaf takes, unless it holds a single row that needs more. With one-page leaves, a row of just over half
+/// a page would waste the rest of that page.
 const LEAF_PAGES_COUNT: usize = 4;
 
-/// The estimated bytes that each child takes in a branch page: its element, and a key of etcd's bucket `key`.
+/// Estimated bytes per child in a branch page: the child's fixed-size element header, plus one key from etcd's `key` bucket.
+/// Determines how many children a branch gets.
 const CHILD_BYTES: usize = 40;
 
 /// A child of a branch: its first key, and its page.
@@ -60,7 +61,7 @@ impl Node {
     }
 }
 
-/// A database that is being written, from the page after the meta pages on.
+/// Writes a bbolt database sequentially, starting at the first page after the meta pages.
 pub(crate) struct Database<W> {
     out: W,
     page_bytes: u32,
@@ -87,7 +88,8 @@ impl<W: Write> Database<W> {
         Ok(())
     }
 
-    /// Writes the tree of buckets, and an empty list of free pages.
+    /// Completes the database by writing the tree that lists all buckets, and an empty free-page list. Returns the `Meta` for
+    /// the database's first pages.
     pub(crate) fn finish(mut self) -> io::Result<Meta> {
         let mut buckets = std::mem::take(&mut self.buckets);
         buckets.sort_unstable();
@@ -122,9 +124,9 @@ impl<W: Write> Database<W> {
 }
 
 impl Meta {
-    /// Writes the first pages of a database.
+    /// Writes the meta pages, which are the first pages of a database.
     pub(crate) fn write(self, out: &mut impl Write) -> io::Result<()> {
-        // bbolt keeps transaction N on page N % 2.
+        // bbolt stores the meta page of transaction N on page N % 2, so each page gets its own number as its transaction ID.
         (0..META_PAGES_COUNT)
             .try_for_each(|page| out.write_all(&Self { transaction: page, ..self }.encode(page)))
     }
@@ -145,7 +147,7 @@ impl<'d, W: Write> Tree<'d, W> {
         Self { database, flags, leaf: Node::default(), last_key: Vec::new(), orphans: Vec::new() }
     }
 
-    /// Adds a row, whose key must be above all before it.
+    /// Adds a row. Its key must be greater than the key of every row added before.
     pub(crate) fn put(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
         assert!(key > &self.last_key[..], "the rows of a bucket come in the order of their keys");
         key.clone_into(&mut self.last_key);
