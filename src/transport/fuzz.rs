@@ -61,7 +61,8 @@ thread_local! {
         .expect("a runtime needs little");
 }
 
-/// Runs a future to completion. It must never wait, because all of its input is in memory.
+/// Polls `work` once, and returns its result. Panics if the future is not ready, which must not happen because all of its input
+/// is in memory.
 fn at_once<T>(work: impl Future<Output = T>) -> T {
     RUNTIME.with(|runtime| {
         let _clock = runtime.enter();
@@ -69,7 +70,8 @@ fn at_once<T>(work: impl Future<Output = T>) -> T {
     })
 }
 
-/// Reads the first message of a stream.
+/// Reads the first message of a stream, and checks that it survives being encoded and decoded again. Returns `None` if the
+/// message is invalid.
 fn first<T: Serialize + DeserializeOwned>(recv: &mut &[u8]) -> Option<T> {
     let value: T = at_once(read_first(recv)).ok()?;
     comes_back(&value);
@@ -172,8 +174,8 @@ fn forwarded(request: &ForwardRequest) {
     }
 }
 
-/// Fuzzes `aspen/client/2`: the hello, which any caller may send, a report on the hello's stream, or a request,
-/// which is then answered.
+/// Fuzzes the decoders of the client protocol `aspen/client/2`. The first byte selects the message: the hello, which any caller
+/// may send, a node's report on the hello's stream, or a write or read request. A request is also executed.
 pub fn wire_client(input: &[u8]) -> bool {
     let Some((&kind, mut recv)) = input.split_first() else { return false };
     match kind {
@@ -185,7 +187,8 @@ pub fn wire_client(input: &[u8]) -> bool {
     }
 }
 
-/// Fuzzes the stream of `aspen/join/2`, which any caller may open, and the answer on it.
+/// Fuzzes the join protocol `aspen/join/2`, which any caller may use: its request or its answer. It also covers the other
+/// protocols that are listed below. The first byte selects the message.
 pub fn wire_join(input: &[u8]) -> bool {
     let Some((&kind, mut recv)) = input.split_first() else { return false };
     match kind {
@@ -217,7 +220,7 @@ pub fn wire_join(input: &[u8]) -> bool {
 
 /// Fuzzes `aspen/snapshot/2`: the sender's stream, including the snapshot's bytes, or the receiver's answer.
 ///
-/// A file that is received must have the announced length, and must be a valid snapshot or be refused.
+/// It checks that a received file has the announced length, and that the file is either a valid snapshot or is refused.
 pub fn wire_snapshot(input: &[u8]) -> bool {
     let Some((&kind, mut recv)) = input.split_first() else { return false };
     match kind {

@@ -1,17 +1,19 @@
-//! The network of a node: one iroh endpoint, which its public key identifies, with separate QUIC connections for each purpose.
+//! The network layer of a node: one iroh endpoint, identified by the node's public key, with a separate QUIC connection for each
+//! purpose.
 //!
-//! It carries Raft's messages, snapshots, requests that followers forward, requests of clients, and the sessions of actors. It
-//! must never read more from an unknown peer than one short message with a ticket or a proof of the cluster secret. A failure of
-//! one stream must never affect another stream.
+//! It carries Raft's messages, snapshots, requests that followers forward, requests of clients, and the sessions of actors. From
+//! an unknown peer it must never read more than one short message, which holds a ticket or a proof of the cluster secret. A
+//! failure of one stream must never affect another stream.
 //!
-//! The parts start in this order, each built from the one before it. First the [`NodeEndpoint`] is bound. The [`Dialer`] follows
-//! once the storage is open. Raft then starts on the dialer's [`Network`](peer::raft::network::Network). Last comes the
+//! The components start in this order, each built from the one before it. First the [`NodeEndpoint`] is bound. The [`Dialer`]
+//! follows once the storage is open. Raft then starts on the dialer's [`Network`](peer::raft::network::Network). Last comes the
 //! [`Server`](peer::server::Server), which needs Raft.
 //!
 //! # Invariants
+//!
 //! - A connection is checked twice: its key and protocol in the handshake, and then the content of its first message, the hello.
-//! - Until it is admitted, a connection has two streams and a window of 64 KiB. Unauthenticated callers have a limited share of
-//!   the handshakes.
+//! - Until a connection is admitted, it is limited to two streams and a receive window of 64 KiB. Unauthenticated callers get
+//!   only a limited share of the handshakes.
 //! - Every message has a size limit, which is checked before memory is allocated. Every wait has a timeout.
 //! - Bulk data, such as log entries and snapshots, never shares a connection with heartbeats and votes.
 
@@ -33,7 +35,7 @@ pub use self::peer::connection::dialer::Dialer;
 pub use self::peer::connection::links::PeerConnection;
 pub use self::peer::connection::rate_limit::UNAUTHENTICATED_CALLERS_MAX_COUNT;
 
-/// Time to set up a connection: handshake and hello.
+/// The timeout for setting up a connection, which covers the QUIC handshake and the exchange of the first message (the hello).
 pub const WIRE_CONNECT_TIMEOUT_MS: u64 = 3_000;
 
 /// After a node's address changes, the other nodes on the same network must find the node again within this time.

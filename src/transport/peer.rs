@@ -1,4 +1,5 @@
-//! Aspen's protocols on the peer port: connections, Raft's calls, joins, discovery and the tunnels of clients.
+//! The protocols that Aspen serves on its peer port: connection setup, Raft RPCs, joining a cluster, address discovery, and
+//! tunnels for client requests.
 
 pub mod bootstrap;
 pub mod cause_report;

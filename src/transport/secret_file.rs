@@ -1,8 +1,8 @@
-//! Files that hold a key or a token.
+//! Reads files that hold a key or a token.
 //!
-//! A secret must never be shown, so the debug output of [`Secret`] omits it. A file that its group or others can read
-//! is refused, because its secret may have leaked. systemd's credentials appear to be readable by their group, because
-//! of an access control list for the unit's user. They are refused only if others can read them.
+//! A secret must never be shown, so the debug output of [`Secret`] omits it. A file that its group or other users can read is
+//! refused, because its secret may have leaked. systemd's credential files are an exception: an access control list for the
+//! unit's user makes them look group-readable. They are refused only if other users can read them.
 //!
 //! # Invariants
 //!
@@ -21,7 +21,7 @@ use iroh::SecretKey;
 /// Size limit of a file that holds a key or a token. Two tokens of the maximum length, encoded in UTF-16, take a quarter of it.
 const SECRET_FILE_MAX_BYTES: u64 = 16 * 1024;
 
-/// A secret without the white space around it. It is never empty.
+/// The text of a key or token, with surrounding white space trimmed. It is never empty.
 #[derive(Clone, PartialEq, Eq, derive_more::Debug)]
 #[debug("Secret")]
 pub struct Secret(String);
@@ -32,12 +32,12 @@ impl Secret {
         Some(text.trim()).filter(|secret| !secret.is_empty()).map(|secret| Self(secret.to_owned()))
     }
 
-    /// The secret itself, for the one place that needs it.
+    /// Returns the secret's plain text. Call this only where the text itself is needed.
     pub fn expose(&self) -> &str {
         &self.0
     }
 
-    /// The secret as a key, if it is 64 hex digits in either case.
+    /// Parses the secret as an iroh secret key. Returns `None` unless it is 64 hex digits, in upper or lower case.
     pub fn to_key(&self) -> Option<SecretKey> {
         let bytes = HEXLOWER.decode(text::encoded_word(&self.0).as_bytes()).ok()?;
         Some(SecretKey::from_bytes(&bytes.try_into().ok()?))
@@ -47,21 +47,21 @@ impl Secret {
 /// Why a secret file is refused.
 #[derive(Debug, thiserror::Error)]
 pub enum SecretFileError {
-    /// It cannot be read.
+    /// An I/O error occurred while the file was opened or read.
     #[error("cannot read the secret file {}: {source}. Check the path and its owner", path.display())]
     Read {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         source: io::Error,
     },
-    /// It is a directory, a pipe or a device.
+    /// The path names a directory, a pipe or a device, and not a regular file.
     #[error("the secret file {} is not a regular file", path.display())]
     NotAFile {
         /// The path.
         path: PathBuf,
     },
-    /// Others can read it.
+    /// The file's mode grants access to its group or to other users.
     #[error(
         "the secret file {} can be read by others (mode {mode:04o}), so the secret may have leaked. Run \
          `chmod 600 {}`, and replace the secret if other users had access to this machine. If its file system \
@@ -75,27 +75,27 @@ pub enum SecretFileError {
         /// Its permissions.
         mode: u32,
     },
-    /// It is longer than a secret.
+    /// The file is larger than `SECRET_FILE_MAX_BYTES`.
     #[error("the secret file {} is larger than {SECRET_FILE_MAX_BYTES} bytes. Check that the path names the right file", path.display())]
     TooLong {
         /// The file.
         path: PathBuf,
     },
-    /// It is not text.
+    /// The file's contents cannot be decoded as text.
     #[error("cannot read the secret file {}: {source}", path.display())]
     Encoding {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// Why decoding failed.
         source: EncodingError,
     },
-    /// All of its lines begin with `#`.
+    /// The file has only comments: all of its lines begin with `#`.
     #[error("the secret file {} has only comments. Write the secret on a line that does not begin with '#'", path.display())]
     OnlyComments {
         /// The file.
         path: PathBuf,
     },
-    /// There is nothing in it.
+    /// The file is empty, or has only white space.
     #[error("the secret file {} is empty. Write the secret into it", path.display())]
     Empty {
         /// The file.
@@ -103,10 +103,12 @@ pub enum SecretFileError {
     },
 }
 
-/// Reads a secret, without comments and empty lines. A file under `credentials_dir` may be readable by its group.
+/// Reads the secret in the file at `path`, skipping comments and empty lines. Only the file's owner may have access to it,
+/// except that a file under systemd's `credentials_dir` may also be readable by its group.
 ///
 /// # Errors
-/// [`SecretFileError`]: one for each thing that may be wrong with the file.
+///
+/// A [`SecretFileError`] that says what is wrong with the file.
 pub fn read(path: &Path, credentials_dir: Option<&Path>) -> Result<Secret, SecretFileError> {
     secret_in(&read_text(path, credentials_dir)?, path.to_owned())
 }
@@ -132,8 +134,8 @@ fn secret_in(saved: &str, path: PathBuf) -> Result<Secret, SecretFileError> {
     })
 }
 
-/// Returns a warning if a file with a token or a shared secret may be read differently than its author meant, for
-/// example because the secret is in quotes.
+/// Checks a file with a token or a shared secret for likely mistakes, and returns a warning if it finds one. For example, quotes
+/// around a secret are read as part of the secret.
 pub fn warning(path: &Path, credentials_dir: Option<&Path>) -> Option<String> {
     let saved = read_text(path, credentials_dir).ok()?;
     let secrets = text::secret_lines(&saved);
@@ -149,10 +151,12 @@ pub fn warning(path: &Path, credentials_dir: Option<&Path>) -> Option<String> {
     Some(format!("the secret file {} {doubt}", path.display()))
 }
 
-/// Checks the permissions of a file that holds a secret.
+/// Checks that only its owner has access to a secret file. A file under systemd's `credentials_dir` may also be accessible to
+/// its group.
 ///
 /// # Errors
-/// [`SecretFileError::Exposed`] if others can read it.
+///
+/// [`SecretFileError::Exposed`] if the file's mode grants more than that.
 pub fn check_mode(
     path: &Path,
     metadata: &fs::Metadata,

@@ -1,12 +1,13 @@
 //! The address book: the nodes that this node knows, and their addresses.
 //!
-//! [`KnownNodes`] decides which keys are admitted. The address book shares it between tasks, and adds the addresses.
-//! Each node sends its current addresses in its hello. Addresses that a third node reports for it are unverified: they
-//! are dialed too, and are forgotten at the node's next hello.
+//! [`KnownNodes`] decides which keys are admitted. The address book lets tasks share that value, and also tracks each node's
+//! addresses. A node sends its current addresses in its hello, the first message of a connection. Addresses that a third node
+//! reports for it are unverified: they are dialed too, but are forgotten at the node's next hello.
 //!
 //! # Invariants
-//! Each source gives at most [`PEER_ADDRESSES_MAX_COUNT`] addresses of a node. Unverified addresses are never written
-//! to disk, nor passed on.
+//!
+//! At most [`PEER_ADDRESSES_MAX_COUNT`] addresses of a node are kept from each source. Unverified addresses are never written to
+//! disk, nor passed on.
 
 mod addresses;
 mod configured;
@@ -27,7 +28,7 @@ use super::interfaces::networks::Networks;
 use crate::ticket::node::endpoint_addr;
 use crate::wire::messages::PEER_ADDRESSES_MAX_COUNT;
 
-/// The nodes that this one knows. Clones share it.
+/// The other nodes that this node knows, with their keys and addresses. Clones share the same data.
 #[derive(Clone, Debug)]
 pub struct AddressBook(Arc<Inner>);
 
@@ -47,14 +48,14 @@ struct State {
     working: BTreeMap<PublicKey, SocketAddr>,
     /// Unverified addresses of each node, which other sources have reported since its last hello.
     unverified: BTreeMap<NodeId, NodeInfo>,
-    /// The host names in the settings, each with the addresses that it last resolved to.
+    /// For each node's key, the host names that the settings give for the node, and the addresses that each name last resolved to.
     host_names: BTreeMap<PublicKey, BTreeMap<HostName, Vec<SocketAddr>>>,
     lookup: Option<MemoryLookup>,
-    /// The loopback address of the relay multiplexer, if it runs. The multiplexer passes datagrams to and from the real relays,
-    /// so iroh is given this address in place of each node's real relay.
+    /// The URL of the loopback relay, if the relay multiplexer runs. iroh is given this URL in place of each node's real relay,
+    /// and the multiplexer passes the datagrams to and from the real relays.
     loopback_relay: Option<String>,
-    /// The permitted networks. Together with the endpoint's sockets in `bound`, they limit the addresses that iroh is
-    /// given.
+    /// The networks that the operator permits for direct paths. A node's addresses are filtered by these networks, and by the
+    /// endpoint's own sockets in `bound`, before iroh is given them.
     networks: Networks,
     bound: Vec<SocketAddr>,
 }
@@ -72,10 +73,11 @@ impl AddressBook {
         Self::from(KnownNodes::new(node_id, public_key))
     }
 
-    /// Declares a node that an operator has just named. The node may then connect even if it is not a member, and the addresses
-    /// in `peer` replace older ones.
+    /// Adds a node that an operator has specified, which is called declaring it. The node may then connect even if it is not a
+    /// member, and the addresses in `peer` replace older ones.
     ///
     /// # Errors
+    ///
     /// [`DeclareError`] if `peer` contradicts what is known about the nodes.
     pub fn declare(&self, peer: Peer) -> Result<(), DeclareError> {
         let mut state = self.lock();
@@ -97,7 +99,7 @@ impl AddressBook {
         self.lock().known.check(peer)
     }
 
-    /// Forgets a declared node, unless it is a member.
+    /// Forgets a node that was added with `declare`. If the node is a member, it stays known.
     pub fn forget(&self, node_id: NodeId) {
         let mut state = self.lock();
         state.known.forget(node_id);
@@ -117,12 +119,14 @@ impl AddressBook {
         Some(key)
     }
 
-    /// Returns the keys of all past members, to be stored. The key whose membership is the oldest comes first.
+    /// Returns the keys of all past members, so that the caller can store them. The keys are ordered by the age of their
+    /// membership, oldest first.
     pub fn once_members(&self) -> Vec<PublicKey> {
         self.lock().known.past_members().to_vec()
     }
 
-    /// Applies the membership in this node's log, and returns the keys that are no longer admitted.
+    /// Updates the address book to `members`, the membership in this node's log. Returns the keys that are no longer admitted as
+    /// a result.
     pub fn set_members(&self, members: Members) -> Vec<PublicKey> {
         let mut state = self.lock();
         let dismissed = state.known.set_members(members);
@@ -133,7 +137,8 @@ impl AddressBook {
         keys
     }
 
-    /// Applies the list of removed members in this node's state, and returns the keys that are no longer admitted.
+    /// Updates the address book with `former`, the keys of the removed members that this node's state lists. Returns the keys
+    /// that are no longer admitted as a result.
     pub fn set_former_members(&self, former: &[PublicKey]) -> Vec<PublicKey> {
         let mut state = self.lock();
         let dismissed = state.known.set_former_members(former);
@@ -143,14 +148,15 @@ impl AddressBook {
         keys
     }
 
-    /// Applies the membership that another node has reported, if [`KnownNodes::vouched`] accepts it.
+    /// Adopts the membership that the node `by` has reported, if [`KnownNodes::vouched`] accepts it. The report must be newer
+    /// than every membership that this node knows.
     pub fn vouched(&self, by: NodeId, members: Members) {
         self.apply_membership_reports(|known| Vec::from_iter(known.vouched(by, members).then_some(by)));
     }
 
-    /// Runs the closure `reports`, which applies reported memberships to the known nodes, and returns the IDs of the nodes whose
-    /// reports it accepted. If there are any, passes the members' addresses to iroh, and notifies the address book's
-    /// subscribers.
+    /// Applies memberships that other nodes have reported. The closure `reports` does that on the known nodes, and returns the
+    /// IDs of the nodes whose reports it accepted. If it accepted any, this method passes the members' addresses to iroh, and
+    /// notifies the address book's subscribers.
     pub(crate) fn apply_membership_reports(&self, reports: impl FnOnce(&mut KnownNodes) -> Vec<NodeId>) {
         let mut state = self.lock();
         let believed = reports(&mut state.known);
@@ -172,7 +178,8 @@ impl AddressBook {
         self.notify();
     }
 
-    /// Records that the node with this key has introduced itself as `node_id` in its hello. See [`KnownNodes::note_running`].
+    /// Records that the node with this key has introduced itself as `node_id` in its hello. If a membership that another node
+    /// reported excludes it, although this node's log lists it, that report is discarded. See [`KnownNodes::note_running`].
     pub(crate) fn note_running(&self, node_id: NodeId, key: &PublicKey) {
         self.lock().known.note_running(node_id, key);
     }
@@ -192,19 +199,19 @@ impl AddressBook {
         self.lock().known.is_member(key)
     }
 
-    /// Whether this node is alone in its cluster, and the key is not a past member's. A caller with such a key must
-    /// know this node from another cluster.
+    /// Whether this node is its cluster's only member, knows no other node, and has no record of `key` as a past member's. If a
+    /// caller with such a key is a member, it must know this node from another cluster.
     pub(crate) fn is_alone_and_never_knew(&self, key: &PublicKey) -> bool {
         self.lock().known.is_alone_and_never_knew(key)
     }
 
-    /// Whether the key was a member's.
+    /// Whether the key belongs to a past member of the cluster.
     pub(crate) fn was_member(&self, key: &PublicKey) -> bool {
         self.lock().known.was_member(key)
     }
 
-    /// Wakes the gossip task, which asks the members for their membership and addresses. Call it if an unknown node has
-    /// called or must be dialed, or if a node does not answer at its known addresses.
+    /// Wakes the gossip task, which asks the members for their membership and addresses. Call it if an unknown node has tried to
+    /// connect or must be dialed, or if a node does not answer at its known addresses.
     pub(crate) fn have_members_asked(&self) {
         self.0.question.notify_one();
     }
@@ -236,8 +243,9 @@ impl AddressBook {
         left
     }
 
-    /// Records unverified addresses for the owner of a key, such as those from gossip or mDNS. They are ignored unless
-    /// one of them is new, and are forgotten at the node's next hello.
+    /// Records addresses that a third party, such as gossip or mDNS, has reported for the node with this key. Does nothing if
+    /// the key is not admitted, or if all of the addresses are already known. The addresses are forgotten at the node's next
+    /// hello.
     pub(crate) fn note_unverified(&self, key: &PublicKey, addresses: impl IntoIterator<Item = SocketAddr>) {
         let mut state = self.lock();
         let Some(node_id) = state.known.admitted(key) else { return };
@@ -257,8 +265,8 @@ impl AddressBook {
         self.lock().known.admitted(key)
     }
 
-    /// Whether a known node has this address: in a membership or declaration, in its last hello, by its host names, or
-    /// on its last direct path.
+    /// Whether `addr` belongs to any known node. It searches the addresses from the membership, from operators' declarations,
+    /// from each node's last hello and host names, and from its last direct path.
     pub(crate) fn is_known_address(&self, addr: &SocketAddr) -> bool {
         let state = self.lock();
         let mut infos = state.known.infos().chain(state.heard.values());
@@ -320,8 +328,8 @@ impl State {
         }
     }
 
-    /// Handles the nodes that a change of the membership has removed: logs a warning for each entry of the setting `peers` that
-    /// is now outdated, and forgets the removed nodes' addresses. Returns the keys that are no longer admitted.
+    /// Cleans up after a membership change that removed nodes. Logs a warning for each entry of the setting `peers` that is now
+    /// outdated, and forgets the removed nodes' addresses. Returns the keys that are no longer admitted.
     fn dismiss(&mut self, dismissed: Dismissed) -> Vec<PublicKey> {
         let Dismissed { keys: removed, removed_entries, ignored } = dismissed;
         for (node_id, key) in removed_entries {
@@ -339,8 +347,8 @@ impl State {
         }
     }
 
-    /// Forgets the addresses of nodes that are no longer known. If an ID returns with another key, it belongs to
-    /// another node, so the old addresses do not apply.
+    /// Forgets the addresses of nodes that are no longer known. That includes a node whose ID now has another key, because the
+    /// ID then belongs to a different node.
     fn forget_addresses_of_unknown_nodes(&mut self) {
         let (mut heard, mut unverified) =
             (std::mem::take(&mut self.heard), std::mem::take(&mut self.unverified));

@@ -17,7 +17,8 @@ use rustls::CertificateError;
 use self::path::{Obstacle, probe};
 use super::interfaces;
 
-/// Why a connection fails. The text stays the same for as long as the cause does, so that it is logged once.
+/// An observed reason why a connection fails, and the action that would fix it. The texts stay the same for as long as the cause
+/// does, so that a lasting cause is logged only once.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Cause {
     pub(crate) observation: String,
@@ -32,7 +33,7 @@ impl Cause {
         }
     }
 
-    /// Returns the cause "no route", unless this machine has a route to one of the host's addresses.
+    /// Returns a "no route" cause if this machine has no route to any of `ips`, the addresses of `host`. Otherwise returns `None`.
     pub(crate) fn unless_routed(host: &str, ips: &[IpAddr]) -> Option<Self> {
         let first = ips.first().filter(|_| ips.iter().all(|ip| path::lacks_route(*ip)))?;
         let is_one_version = ips.iter().all(|ip| ip.is_ipv4() == first.is_ipv4());
@@ -121,8 +122,8 @@ pub(crate) fn append(failure: String, causes: &[Cause]) -> String {
         .fold(failure, |text, Cause { observation, action }| format!("{text}; {observation}: {action}"))
 }
 
-/// Examines the paths to a node's addresses, and returns why none has answered. Only the `dialed` addresses are
-/// probed.
+/// Examines the network paths to an unresponsive node's `addresses`, and returns the cause of the failure if one can be
+/// observed. Probe packets go only to the `dialed` addresses. The others get only local checks, such as for a route.
 pub(crate) fn of_paths<'a>(
     endpoint: &'a Endpoint,
     addresses: &'a [SocketAddr],

@@ -59,7 +59,7 @@ pub struct EndpointSettings {
     pub mdns: bool,
     /// The timeouts of connections.
     pub timeouts: LinkTimeouts,
-    /// The clients that may open a tunnel.
+    /// The clients that may connect to this node over iroh, and tunnel their API requests through that connection.
     pub access: AccessList,
     /// The address of this node's HTTP API. Other nodes receive it, and pass it to clients as a hint.
     pub http_addr: Option<SocketAddr>,
@@ -75,12 +75,12 @@ pub enum BindError {
     Socket {
         /// The address.
         addr: SocketAddr,
-        /// The error of the system.
+        /// The error message from the attempt to bind the address.
         reason: String,
-        /// Its kind.
+        /// The kind of the operating system's error, which selects the advice in the message.
         kind: ErrorKind,
     },
-    /// The port through which the endpoint uses its relays cannot be opened.
+    /// A local TCP port on 127.0.0.1 cannot be opened. The endpoint needs that port to use its relays.
     #[error(
         "cannot open a TCP port on 127.0.0.1, which is needed to use relays: {0}. Check that the loopback interface is up"
     )]
@@ -95,7 +95,8 @@ impl BindError {
     }
 }
 
-/// The bound endpoint. It needs no storage, so it opens before the log and the state do.
+/// This node's iroh endpoint with its sockets bound, and the state that its connections share. It needs no storage, so it opens
+/// before the log and the state do.
 pub struct NodeEndpoint {
     pub(crate) iroh: Endpoint,
     pub(crate) metadata: Metadata,
@@ -107,7 +108,7 @@ pub struct NodeEndpoint {
     networks: Networks,
     pub(crate) relays: Option<Arc<RelayMux>>,
     pub(crate) outbound: Outbound,
-    /// The peers' host names that do not resolve.
+    /// The results of looking up the peers' host names, which show the names that do not resolve.
     pub(crate) unresolved: Failures,
     pub(crate) observed: ObservedAddresses,
     announced: watch::Receiver<Vec<SocketAddr>>,
@@ -116,9 +117,9 @@ pub struct NodeEndpoint {
     pub(crate) unknown_count: Arc<AtomicU64>,
     pub(crate) relay_metrics: Option<Arc<RelayMetrics>>,
     http_addr: Option<SocketAddr>,
-    /// Distinguishes this process from an earlier one of the same node.
+    /// A random number that is new at each start, and distinguishes this process from earlier runs of the same node.
     boot: u64,
-    /// Runs for as long as the endpoint exists.
+    /// The mDNS task, if mDNS is enabled. Like the two tasks below, it is aborted when the endpoint is dropped.
     _mdns: Option<AbortOnDropHandle<()>>,
     _announcing: AbortOnDropHandle<()>,
     _following_relays: Option<AbortOnDropHandle<()>>,
@@ -217,7 +218,7 @@ impl NodeEndpoint {
         self.boot
     }
 
-    /// The nodes that this one knows.
+    /// The address book, which holds the other nodes that this node knows.
     pub fn book(&self) -> &AddressBook {
         &self.book
     }
@@ -246,10 +247,11 @@ impl NodeEndpoint {
         info
     }
 
-    /// Returns the address at which iroh dials a known node.
+    /// Returns the iroh address with which to dial the node that `info` describes.
     ///
-    /// If that node uses a relay, this node's own relay is added, because both nodes may have been given a new relay while they
-    /// were down. That is not needed if the relay multiplexer runs, because it tries all relays of the cluster.
+    /// If that node uses a relay, this node's own relay is added to the address. Both nodes may have been configured with a new
+    /// relay while they were down, so the one in `info` may be outdated. That is not needed if the relay multiplexer runs,
+    /// because it tries all relays of the cluster.
     pub(crate) fn addr_of(&self, info: &NodeInfo) -> Option<EndpointAddr> {
         let addr = endpoint_addr(&self.dialable(info))?;
         Some(match &self.reach.relay {
@@ -260,7 +262,8 @@ impl NodeEndpoint {
         })
     }
 
-    /// Why a dial to a node has failed.
+    /// Investigates why a dial to the node in `info` has failed, and returns the causes that can be observed. It may send probe
+    /// packets.
     pub(crate) async fn causes_of(&self, info: &NodeInfo) -> Vec<Cause> {
         self.outbound.causes_of_dial(&self.iroh, info, &self.dialable(info).addresses).await
     }
@@ -279,7 +282,7 @@ impl NodeEndpoint {
             announced.changed().await.ok().map(|()| ((), announced))
         });
         let relays = self.iroh.watch_addr().stream_updates_only().map(drop);
-        // Once the endpoint is closed, its addresses never change again.
+        // Keep the stream pending after the endpoint is closed, instead of ending it. The addresses never change again then.
         futures::stream::select(addresses.boxed(), relays).chain(futures::stream::pending())
     }
 
@@ -299,7 +302,7 @@ impl NodeEndpoint {
         Ok(text)
     }
 
-    /// Notifies all peers and closes the endpoint, within a second.
+    /// Closes the endpoint and notifies the connected peers. Waits at most one second for them.
     pub fn close(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             close_endpoint(&self.iroh).await;

@@ -20,14 +20,14 @@ use crate::secret_file::{self, SecretFileError};
 /// The key's name in the data directory, and among systemd's credentials. It must stay stable.
 pub const SECRET_KEY_FILE_NAME: &str = "iroh-secret-key";
 
-/// A node's key.
+/// A node's secret key, and the path of the file that holds it.
 #[derive(Clone, Debug)]
 pub struct Identity {
     secret_key: SecretKey,
     path: PathBuf,
 }
 
-/// Why there is no key.
+/// Why a node's secret key cannot be read or created.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     /// A file with a key cannot be used.
@@ -64,17 +64,18 @@ pub enum IdentityError {
     Write {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The operating system's error.
         source: io::Error,
     },
 }
 
 impl Identity {
-    /// Finds the node's key, or makes one in the data directory, which must be locked.
+    /// Reads the node's secret key from `secret_key_file`, or else from systemd's credentials, or else from the data directory.
+    /// If there is none, generates one in the data directory. The caller must hold that directory's lock.
     ///
     /// # Errors
-    /// [`IdentityError`], if the configured file, or the one in the data directory, is no usable key, or a new
-    /// one cannot be written.
+    ///
+    /// [`IdentityError`] if the key file is unusable or holds no valid key, or if a new key cannot be written.
     pub fn resolve(
         data_dir: &Path,
         secret_key_file: Option<&Path>,
@@ -95,8 +96,8 @@ impl Identity {
         if let Some(configured) = Self::configured(secret_key_file, credentials_dir)? {
             return Ok(Some(configured));
         }
-        // As with a systemd credential, the file may be accessible to its group, because Kubernetes grants that access to a
-        // pod's `fsGroup` at each mount.
+        // Pass the data directory as the credentials directory, so that the key file may be accessible to its group. Kubernetes
+        // grants that access to a pod's `fsGroup` at each mount.
         match Self::read(data_dir.join(SECRET_KEY_FILE_NAME), Some(data_dir)) {
             Err(IdentityError::SecretFile(SecretFileError::Read { source, .. }))
                 if source.kind() == io::ErrorKind::NotFound =>
@@ -125,8 +126,8 @@ impl Identity {
         }
     }
 
-    /// Generates a key file in `dir`, and reads it back. If the file system exposes the file to other users, this start then
-    /// fails, instead of only the next one.
+    /// Generates a key file in `dir`, and reads it back to check its permissions. So a file system that exposes the file to
+    /// other users makes this start fail, rather than only the next one.
     fn generate_in(dir: &Path) -> Result<Self, IdentityError> {
         let new = Self::generate(dir.join(SECRET_KEY_FILE_NAME))?;
         match Self::read(new.path, Some(dir)) {
@@ -160,10 +161,11 @@ impl Identity {
     }
 }
 
-/// Writes a new key to a file that must not exist, and returns its public half.
+/// Generates a secret key, writes it to the new file `out`, and returns the public key.
 ///
 /// # Errors
-/// [`IdentityError`], if there is a file already, or it cannot be written.
+///
+/// [`IdentityError`] if `out` already exists or cannot be written.
 pub fn keygen(out: &Path) -> Result<PublicKey, IdentityError> {
     Identity::generate(out.to_owned()).map(|identity| identity.public_key())
 }
@@ -184,8 +186,9 @@ fn write_new(path: &Path, secret_key: &SecretKey) -> Result<(), IdentityError> {
     RealDisk.sync_dir(disk::parent(path)).map_err(failed)
 }
 
-/// Renames a file, but fails if `to` already exists. It uses a hard link, which makes that check atomic, unless the file system
-/// lacks hard links, as many network file systems do.
+/// Gives the file `from` the name `to`, and fails if `to` already exists. It creates a hard link, which makes that check atomic,
+/// and leaves `from` for the caller to remove. Many network file systems lack hard links, so there it checks first and then
+/// renames.
 fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
     if fs::hard_link(from, to).is_ok() {
         return Ok(());

@@ -1,8 +1,10 @@
 //! Tracks the IP addresses of this machine. One thread for the whole process lists the interfaces again after each change.
 //!
 //! # Invariants
-//! - The kernel's routing table is never listed. Only the first listing of the interfaces makes a task of the node wait.
-//! - If a change interrupts a listing, an address that the listing has missed is not reported as lost.
+//!
+//! - The kernel's routing table is never listed. The node's tasks wait only for the first listing of the interfaces, and never
+//!   for later ones.
+//! - A listing can miss an address if the interfaces change meanwhile. Such an address is not reported as lost.
 
 mod kind;
 pub mod networks;

@@ -1,13 +1,14 @@
-//! Finds the sockets that iroh has opened, which it does not expose.
+//! Finds the sockets that iroh has opened but does not expose, by listing this process's file descriptors.
 //!
-//! A descriptor is never duplicated, because closing the copy of a file's descriptor would release its POSIX locks.
+//! Descriptors are only borrowed, and never duplicated. A descriptor may belong to a locked file, and closing a duplicate would
+//! release that file's POSIX locks.
 
 use std::os::fd::{BorrowedFd, RawFd};
 
 use socket2::{SockRef, Socket};
 
-/// Visits each file descriptor of this process. A descriptor may not be a socket, or may be closed by now, so
-/// `visit` must identify it first.
+/// Calls `visit` for each file descriptor of this process. A descriptor might not be a socket, or might be closed by now. So
+/// `visit` must check what it is before changing it.
 pub(crate) fn for_each(mut visit: impl FnMut(&Socket)) {
     let entries = std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
     for number in entries.filter_map(|entry| entry.file_name().to_str()?.parse::<RawFd>().ok()) {

@@ -66,8 +66,9 @@ impl Outbound {
         Ok(outbound)
     }
 
-    /// Returns the copy of these settings with which to configure iroh's endpoint. If there is a relay multiplexer (`mux`), iroh
-    /// connects only to the multiplexer's relay on loopback. The copy then has no proxy, and counts as having no relays.
+    /// Returns the variant of these settings that iroh's endpoint must use. Without a relay multiplexer (`mux`), that is a plain
+    /// copy. With one, iroh connects only to the multiplexer's loopback relay, so the copy has no proxy, and `has_relays` is
+    /// false.
     pub(crate) fn behind<Mux>(&self, mux: Option<&Mux>) -> Self {
         if mux.is_some() { Self { has_relays: false, gateway: None, ..self.clone() } } else { self.clone() }
     }
@@ -75,7 +76,7 @@ impl Outbound {
     /// Sets the resolver, the CAs and the proxy on the builder of an iroh endpoint.
     pub(crate) fn configure(&self, builder: Builder) -> Builder {
         let mut reports = NetReportConfig::default();
-        // This check calls port 80 of a relay's host, and Aspen has no use for the result.
+        // Turn off iroh's captive portal check. It connects to port 80 of a relay's host, and Aspen has no use for the result.
         reports.captive_portal_check = false;
         let builder = builder
             .dns_resolver(self.resolver.for_iroh())
@@ -98,7 +99,8 @@ impl Outbound {
         self.failures.of(host)
     }
 
-    /// Why a dial to a node has failed. It probes only the addresses that were `dialed`, for less than a second.
+    /// Investigates why a dial to `node` has failed, and returns the causes that can be observed at its relay and on its direct
+    /// paths. It probes only the addresses that were `dialed`, for less than a second.
     pub(crate) fn causes_of_dial<'a>(
         &'a self,
         endpoint: &'a Endpoint,
@@ -110,8 +112,8 @@ impl Outbound {
             let mut causes = Vec::new();
             if let Some(relay) = relay.filter(|_| self.has_relays) {
                 causes = self.causes_of(&relay);
-                // If the relay works, the node would have answered through it, so the direct paths are not the
-                // cause. An endpoint without sockets is not meant to have direct paths.
+                // Skip the direct paths in two cases. If the relay works, a running node would have answered through it, so the
+                // direct paths are not the cause. And an endpoint without sockets is configured to use no direct paths.
                 if causes.is_empty() || endpoint.bound_sockets().is_empty() {
                     return causes;
                 }
@@ -131,7 +133,8 @@ impl Outbound {
         })
     }
 
-    /// A client of one relay.
+    /// Returns the builder of a client for `relay`, configured with this resolver, these CAs and, if it applies to that relay,
+    /// the proxy.
     pub(crate) fn client(&self, relay: RelayUrl, secret_key: SecretKey) -> ClientBuilder {
         let gateway = self.gateway.as_ref().filter(|gateway| gateway.upstream.is_proxied(&relay));
         let client = ClientBuilder::new(relay, secret_key, self.resolver.for_iroh())

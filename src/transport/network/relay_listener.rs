@@ -1,11 +1,12 @@
 //! Accepts connections to the relay, and limits those that are not admitted yet.
 //!
-//! After the HTTP upgrade, the relay's library takes over the connection, and waits without a timeout for the caller to prove
-//! its key. So each connection holds one of a limited number of slots until the library has accepted or rejected that proof. The
-//! library drops the HTTP request at that moment, which is how this module notices. If the proof takes too long, the socket is
-//! shut down through a second handle.
+//! After the HTTP upgrade, the relay library takes over the connection, and waits without a timeout for the caller to prove its
+//! key. So each connection holds one of a limited number of slots until the library has accepted or rejected that proof. This
+//! module detects that moment because the library then drops the HTTP request. If the proof takes too long, this module shuts
+//! the socket down through a duplicated handle.
 //!
 //! # Invariants
+//!
 //! - At most `RELAY_ARRIVALS_MAX_COUNT` connections wait for admission. Further ones wait in the system's backlog.
 //! - At most `RELAY_ARRIVALS_OF_SOURCE_MAX_COUNT` of them come from one source. Further connections from that source are closed.
 //! - Each connection is admitted or closed within `RELAY_HANDSHAKE_TIMEOUT_MS`, and is closed when the relay stops.
@@ -46,8 +47,7 @@ pub(crate) const NOT_ADMITTED: &str =
 
 const _: () = assert!(RELAY_ARRIVALS_OF_SOURCE_MAX_COUNT * 2 <= RELAY_ARRIVALS_MAX_COUNT);
 
-/// Returns the HTTP routes beside the relay itself: the probe with which endpoints measure their latency to the
-/// relay.
+/// Returns the relay server's extra HTTP routes. There is only one: the probe with which endpoints measure their latency to the relay.
 pub(crate) fn handlers() -> Handlers {
     let mut handlers = Handlers::default();
     handlers.insert(
@@ -88,7 +88,8 @@ pub(crate) async fn accept(listener: TcpListener, service: &RelayService, metric
     }
 }
 
-/// Serves a connection, and holds its slot, until its caller is admitted or the connection has ended.
+/// Serves a new connection and holds its `slot` until the caller is admitted or the connection has ended. If neither happens
+/// within `RELAY_HANDSHAKE_TIMEOUT_MS`, it shuts the socket down.
 async fn serve_until_admitted(
     stream: TcpStream,
     service: RelayService,
@@ -102,7 +103,7 @@ async fn serve_until_admitted(
             return;
         }
     };
-    // Nagle's algorithm would hold a datagram back until the one before it is acknowledged.
+    // Disable Nagle's algorithm, which would hold a relayed datagram back until the previous one is acknowledged.
     stream.set_nodelay(true).ok();
     metrics.http_connections.inc();
     let decided = CancellationToken::new();
@@ -119,7 +120,8 @@ async fn serve_until_admitted(
         tether.let_go();
     } else {
         drop(tether);
-        // The library drops the request once it sees that the socket is shut down. The slot stays taken until then.
+        // Keep the slot until the relay library has noticed that the socket is shut down. It then drops the HTTP request, which
+        // cancels `decided`.
         decided.cancelled().await;
     }
     metrics.http_connections_closed.inc();
@@ -128,8 +130,8 @@ async fn serve_until_admitted(
 
 /// Serves HTTP until the connection ends or is upgraded to the relay's protocol.
 ///
-/// `undecided` is attached to each request, which the library keeps until it has admitted or rejected the caller.
-/// So the guard is dropped once no decision about the connection is pending.
+/// The guard `undecided` is attached to each request. The relay library keeps the upgrade request until it has admitted or
+/// rejected the caller. So dropping the guard signals that no decision about the connection is pending.
 fn speak(
     stream: TcpStream,
     service: RelayService,
@@ -141,12 +143,12 @@ fn speak(
         request.extensions_mut().insert(undecided.clone());
         relay.call(request)
     });
-    // After the upgrade, the library gets the socket back by a downcast to this type.
+    // The socket must be wrapped in exactly this type, because the relay library downcasts to it after the upgrade.
     let io = TokioIo::new(MaybeTlsStream::Plain(stream));
     http1::Builder::new().serve_connection(io, answer).with_upgrades()
 }
 
-/// A second handle to a socket, which ends the connection when it is dropped.
+/// A duplicated handle to a socket. Dropping it shuts the connection down, unless `let_go` was called.
 struct Tether(Option<std::net::TcpStream>);
 
 impl Tether {

@@ -48,15 +48,16 @@ use crate::ticket::node::endpoint_id;
 /// unresponsive peer.
 const RELAYS_MAX_COUNT: usize = 8;
 
-/// The most peers for which a route is kept. This is several times the number of clients that one relay serves. The least
-/// recently used route is dropped first.
+/// The most peers for which a `Route` is kept. This is several times the number of clients that one relay serves. Beyond the
+/// limit, the least recently used route is dropped.
 const ROUTES_MAX_COUNT: usize = 1_024;
 
 /// Time without a datagram from a peer after which datagrams to that peer are sent through all relays. So the loss of a relay
 /// interrupts traffic for about this long.
 const ROUTE_FRESH_MS: u64 = 500;
 
-/// An endpoint's relays. They are disconnected when this is dropped.
+/// The relay multiplexer, which connects an endpoint to several relays, and presents them to iroh as one relay on loopback.
+/// Dropping it disconnects from the relays.
 #[derive(derive_more::Debug)]
 #[debug("RelayMux({url:?})")]
 pub(crate) struct RelayMux {
@@ -71,7 +72,8 @@ pub(crate) struct RelayMux {
     _accepting: AbortOnDropHandle<()>,
 }
 
-/// The route to one peer.
+/// The multiplexer's state for one peer: the stand-in that represents the peer at the loopback relay, and the real relay that
+/// currently reaches the peer.
 struct Route {
     stand_in: StandIn,
     /// The relay in use, and when the peer's last datagram arrived on it.
@@ -121,7 +123,7 @@ impl RelayMux {
         Ok(Arc::new(Self { own, url, service, metrics, client, links, routes, _accepting }))
     }
 
-    /// The only relay that iroh may be given.
+    /// The URL of the loopback relay. iroh must be given no other relay.
     pub(crate) fn url(&self) -> &RelayUrl {
         &self.url
     }
@@ -138,7 +140,7 @@ impl RelayMux {
         }
     }
 
-    /// The relays that do not admit this endpoint's key.
+    /// Returns the relays that have refused this endpoint's key.
     pub(crate) fn refusing(&self) -> Vec<RelayUrl> {
         lock(&self.links).iter().filter(|(_, link)| link.is_refused()).map(|(url, _)| url.clone()).collect()
     }
@@ -168,19 +170,22 @@ impl RelayMux {
         NodeInfo { relay_url: info.relay_url.as_ref().map(|_| self.url.to_string()), ..info.clone() }
     }
 
-    /// Returns the relay that was last chosen for a peer, because the peer's datagrams arrived on it.
+    /// Returns the relay that was last chosen for sending to the peer with this key, which is a relay on which that peer's
+    /// datagrams arrived. Returns `None` if none has arrived.
     pub(crate) fn relay_to(&self, key: &PublicKey) -> Option<RelayUrl> {
         lock(&self.routes).get(&endpoint_id(key)?)?.heard.clone().map(|(relay, _)| relay)
     }
 
     fn receive(self: &Arc<Self>, relay: &RelayUrl, peer: EndpointId, datagrams: &Datagrams) {
-        // A stand-in for this endpoint's own key would replace iroh's connection to the loopback relay.
+        // Ignore datagrams from this endpoint's own key. Adding a route for that key would register it at the loopback relay,
+        // and replace iroh's own connection there.
         if peer == self.own {
             return;
         }
         let mut routes = lock(&self.routes);
         let route = self.route(&mut routes, peer);
-        // The first copy of a datagram to arrive selects the relay, so the fastest relay is chosen.
+        // Keep the relay in use for as long as the peer's datagrams arrive on it. Otherwise the first datagram to arrive selects
+        // the relay, so the fastest one is chosen.
         if route.fresh_relay().is_none_or(|used| used == relay) {
             route.heard = Some((relay.clone(), route.used_at));
         }

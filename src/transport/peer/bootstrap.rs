@@ -1,4 +1,4 @@
-//! The protocols of a node that is not a member yet.
+//! The protocols that a node uses to bootstrap or join a cluster, before it is a member.
 
 pub mod apply;
 pub mod by_name;

@@ -15,11 +15,11 @@ use crate::{Dialer, NodeEndpoint};
 /// The code by which `aspen doctor` identifies a finding about a failed connection.
 pub const CONNECTION_FAILS: &str = "connection_fails";
 
-/// Pause between two checks. A cause is reported once two in a row have found it.
+/// Pause between two checks for the causes of failed connections. A cause is reported only after two consecutive checks have found it.
 const CHECK_INTERVAL_MS: u64 = 2_000;
 
-/// Periodically passes the known causes of failed connections to `publish`, as findings. `publish` returns those that are new,
-/// and they are logged. It never ends.
+/// Periodically diagnoses this node's failed connections, and passes the causes to `publish` as findings for `aspen doctor`.
+/// `publish` returns the findings that are new, and this function logs those. The future never completes.
 pub fn report_causes(
     dialer: Dialer,
     publish: Box<dyn Fn(Vec<Finding>) -> Vec<Finding> + Send>,
@@ -85,8 +85,8 @@ fn of_bypassed_proxy(endpoint: &NodeEndpoint) -> Option<Finding> {
     Some(Finding::new(Severity::Note, CONNECTION_FAILS, message, cause.action))
 }
 
-/// Returns why a peer cannot be reached. Returns `None` unless the last dial failed to reach it and no
-/// connection is open.
+/// Returns the known reasons why a peer cannot be reached. Returns `None` if a connection to the peer is open, or if no failed
+/// dial shows the peer as unreachable.
 async fn of_peer(dialer: &Dialer, node_id: NodeId) -> Option<Vec<Cause>> {
     dialer.links.failures.lost_for(node_id)?;
     let info = dialer.book().to_dial(node_id)?.info;
@@ -105,7 +105,7 @@ async fn of_peer(dialer: &Dialer, node_id: NodeId) -> Option<Vec<Cause>> {
     Some(causes)
 }
 
-/// Makes iroh retry this node's relay. By itself, iroh tries a relay that it has never reached only every 25
+/// Makes iroh retry this node's own relay, if iroh has never reached it. Otherwise iroh would retry such a relay only every 25
 /// seconds.
 async fn retry_own_relay(endpoint: &NodeEndpoint) {
     let is_unreached = endpoint.relays.is_none() && endpoint.iroh.home_relay_status().get().is_empty();

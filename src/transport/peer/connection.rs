@@ -1,4 +1,4 @@
-//! Connections to peers: who is admitted, and how they are opened and kept.
+//! Connections to peers: which peers may connect, and how connections are opened and kept alive.
 
 pub(crate) mod call;
 mod chosen_path;

@@ -1,4 +1,4 @@
-//! How nodes learn where the others are.
+//! How nodes discover each other's addresses.
 
 pub mod announce;
 pub mod dns;

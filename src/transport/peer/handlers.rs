@@ -17,13 +17,13 @@ use super::tunnel::Tunnels;
 pub struct Handlers {
     /// Handles votes, appends and snapshots.
     pub raft: RaftHandle,
-    /// Where snapshots are received.
+    /// Stores the snapshots that arrive from the leader.
     pub inbox: SnapshotInbox,
     /// Serves the requests that other nodes forward to this node.
     pub forward: Arc<dyn ForwardHandler>,
     /// Serves the connections of clients. It is `None` if the node has no client port.
     pub tunnels: Option<Tunnels>,
-    /// Is notified of each message from the leader.
+    /// This node's consensus state, which is notified of each message from the leader.
     pub consensus: Arc<ConsensusState>,
     /// Reads this node's state, such as its applied index.
     pub reader: StateReader,

@@ -1,7 +1,7 @@
-//! Recognizes nodes and clients of release 0.1.0, so that both sides can report why they cannot connect.
+//! Recognizes nodes and clients of release 0.1.0, which is incompatible, so that both sides can report why they cannot connect.
 //!
-//! Releases 0.1.0 and 0.1.1 use the ALPNs `aspen/*/1` for different messages. A caller is recognized by its first
-//! message. A callee is recognized by the ALPN that only its release accepts.
+//! Releases 0.1.0 and 0.1.1 both use the ALPNs `aspen/*/1`, but with different messages. So a caller of release 0.1.0 is
+//! recognized by its first message. A dialed node is recognized by probing with an ALPN that only its release accepts.
 
 use std::time::Duration;
 
@@ -37,14 +37,15 @@ type JoinRequest = (u8, ClusterId, JoinSecret, u64, bool, Option<NodeInfo>);
 /// A client's hello in release 0.1.0: the variant number, the cluster ID and the boot number.
 type ClientHello = (u8, Option<ClusterId>, u64);
 
-/// Returns the error message for two nodes whose releases cannot be in one cluster.
+/// Returns the error message for a node of release 0.1.0 and a node of a later build, which cannot be in one cluster. `old` and
+/// `new` name the two nodes.
 pub(crate) fn cannot_mix(old: &str, new: &str) -> String {
     format!(
         "{old} runs Aspen 0.1.0 (protocol version 1), and {new} runs a later build (protocol version 2). The two cannot be in one cluster: stop all members, then start the later build on each of them. It migrates their data"
     )
 }
 
-/// Returns the error message for a client whose node is too old.
+/// Returns the error message that a client shows if the node `node_id` still runs release 0.1.0.
 pub(crate) fn node_too_old(node_id: NodeId) -> String {
     format!(
         "node {node_id} runs Aspen 0.1.0 (protocol version 1), and this client is of a later build (protocol version 2): stop all members, then start the later build on each of them"
@@ -57,8 +58,8 @@ fn client_too_old(node_id: NodeId) -> String {
     )
 }
 
-/// Reads the first message of a connection. If it is a message of release 0.1.0, the connection is closed with a
-/// reason that the caller prints.
+/// Reads and decodes the first message of a connection. If the message has the format of release 0.1.0, this fails, and closes
+/// the connection with an explanation for the peer to print.
 pub(crate) async fn read_opening<T: DeserializeOwned>(
     endpoint: &NodeEndpoint,
     connection: &Connection,
@@ -80,7 +81,8 @@ pub(crate) async fn read_opening<T: DeserializeOwned>(
     Ok(postcard::from_bytes(&bytes)?)
 }
 
-/// Returns the reason to refuse a first message, if it is a message of release 0.1.0.
+/// If `message` decodes as the opening message of `protocol` in release 0.1.0, returns the text with which to refuse the caller.
+/// `own` is this node's ID.
 fn refusal(protocol: &[u8], message: &[u8], own: NodeId) -> Option<String> {
     let this_node = format!("node {own}");
     match protocol {
@@ -112,7 +114,8 @@ pub(crate) async fn probe(endpoint: &Endpoint, connection: &Connection) -> Resul
     Ok(probe.alpn() == ONLY_IN_0_1_0)
 }
 
-/// Whether the first exchange on a connection failed because the node runs release 0.1.0.
+/// Whether the peer runs release 0.1.0, which would explain why the first exchange on `connection` failed. It may take a second
+/// handshake to find out.
 pub(crate) async fn explains_failure(endpoint: &Endpoint, connection: &Connection) -> bool {
     let limit = Duration::from_millis(WIRE_CONNECT_TIMEOUT_MS);
     uses_alias(connection)

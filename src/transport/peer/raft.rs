@@ -1,4 +1,4 @@
-//! openraft's network, and the requests that followers forward to the leader.
+//! Implements openraft's network traits, and forwards the requests of followers to the leader.
 
 pub(crate) mod append_stream;
 pub mod forward;

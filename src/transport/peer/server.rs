@@ -49,7 +49,7 @@ use crate::wire::protocols::{Handler, Protocol};
 /// Why the transport stopped serving.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
-    /// iroh closed the endpoint.
+    /// iroh closed this node's network endpoint for an unknown reason.
     #[error("the iroh endpoint closed by itself")]
     EndpointClosed,
     /// iroh closed the endpoint, because the address that it is bound to is gone.
@@ -65,9 +65,11 @@ pub struct Server {
     screening: Screening,
     /// QUIC's settings for a connection whose caller is not admitted yet.
     unknown: Arc<ServerConfig>,
-    /// QUIC's settings for a caller at the address of a known node. They are the same as `unknown`, but with fewer pings.
+    /// QUIC's settings for a caller that connects from the address of a known node. They are the same as `unknown`, but with
+    /// fewer pings.
     of_peer: Arc<ServerConfig>,
-    /// Throttles the log lines about refused hellos, for each known caller. All unknown callers share one throttle.
+    /// Log throttles for the warning about a refused hello. Each known caller has its own throttle, and all unknown callers
+    /// share the one under `None`.
     refused: Mutex<BTreeMap<Option<NodeId>, LogThrottle>>,
     joins: JoinServer,
     names: watch::Receiver<Option<Arc<NameServer>>>,
@@ -109,7 +111,8 @@ impl Server {
         Self { names, ..self }
     }
 
-    /// Makes the server also answer the statements that nodes exchange about runs of `aspen-node recover`.
+    /// Makes the server also answer the protocol by which nodes tell each other about runs of `aspen-node recover`. `split`
+    /// serves those connections.
     #[must_use]
     pub fn with_split_watch(self, split: Arc<SplitWatch>) -> Self {
         Self { split: Some(split), ..self }
@@ -193,7 +196,8 @@ impl Server {
         }
     }
 
-    /// Admits a node if its hello is accepted. Until then, `slot` counts the connection toward the limit of concurrent handshakes.
+    /// Performs the hello exchange with a node that has connected, and returns the connection if the node is accepted. Until
+    /// then, `slot` counts the connection toward the limit of concurrent handshakes.
     async fn admit_node(
         &self,
         connection: Connection,
@@ -212,8 +216,8 @@ impl Server {
         Some(connection)
     }
 
-    /// Serves a caller that must prove the cluster secret. Until it has, `slot` counts the connection toward the limit of
-    /// concurrent handshakes.
+    /// Serves a caller that has found this node by host name, and must prove that it knows the cluster secret. Until it has,
+    /// `slot` counts the connection toward the limit of concurrent handshakes.
     async fn serve_by_name(&self, connection: &Connection, source: Source, slot: Slot) {
         let names = self.names.borrow().clone();
         match names {
@@ -273,8 +277,8 @@ impl Server {
         None
     }
 
-    /// Whether a connection appears to come from a known node: either from such a node's IP address, or through a relay under a
-    /// known key. The relay has checked that key.
+    /// Whether a connection appears to come from a known node. A direct connection must come from a known node's IP address. A
+    /// relayed one must have a known key, which the relay has verified.
     fn is_known_at(&self, addr: &IncomingAddr) -> bool {
         match addr {
             IncomingAddr::Ip(addr) => self.dialer.endpoint.book.is_known_address(addr),
@@ -301,16 +305,16 @@ impl Server {
             let names = self.names.borrow().clone();
             match self.screening.passes(&connection, names.as_deref()).await {
                 true => connection.handshake_completed().await.map(Some),
-                // A caller without a key has failed its handshake. Awaiting the handshake returns that error.
+                // If screening saw no key for the caller, the handshake has failed. Await the handshake to get its error.
                 false if connection.peer_identity().is_none() => {
                     connection.handshake_completed().await.map(|_| None)
                 }
                 false => Ok(None),
             }
         };
-        // Decide whether the caller really is at its source address, because only then is the address charged to the rate limit.
-        // A rejected caller is, because the handshake got that far. After a failed or unfinished handshake, the address may be
-        // spoofed unless it was validated before.
+        // Decide whether the caller's source address is genuine, because only a genuine address is charged to the rate limit. If
+        // the handshake got far enough to reject the caller, the address is genuine. After a failed or unfinished handshake, it
+        // may be spoofed unless it was validated before.
         let is_there = match tokio::time::timeout(limit, shaken).await {
             Ok(Ok(Some(connection))) => return Some(connection),
             Ok(Ok(None) | Err(ConnectingError::LocallyRejected { .. })) => true,
@@ -330,13 +334,13 @@ impl Server {
         None
     }
 
-    /// Answers the hello, and returns the connection if it is accepted. The timeout is long, because the handshake has
-    /// proved that the caller is a known node, which may be slow.
+    /// Reads and answers the caller's hello message, and returns the connection if the caller is accepted. The timeout is long,
+    /// because the handshake has proved that the caller is a known node, and that node may be slow.
     async fn welcome(&self, connection: Connection, began: Instant) -> Option<Connection> {
         match tokio::time::timeout(SLOW_CONNECT_TIMEOUT, self.answer_hello(&connection, began)).await {
             Ok(Ok(true)) => return self.dialer.keep(&connection).then_some(connection),
             Ok(Ok(false)) => {
-                // The refusal is in flight. The caller closes the connection once it has read it.
+                // The hello was refused. Wait for the caller to close the connection, which it does once it has read the refusal.
                 let limit = Duration::from_millis(WIRE_CONNECT_TIMEOUT_MS);
                 tokio::time::timeout(limit, connection.closed()).await.ok();
             }

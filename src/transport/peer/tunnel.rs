@@ -25,38 +25,38 @@ pub use self::server::Tunnels;
 pub use crate::ticket::client::{ClientTicket, ParseClientTicketError};
 use crate::ticket::join::JoinSecret;
 
-/// Pause between two reports.
+/// Pause between two status reports that a node sends to a tunnel client.
 const REPORT_INTERVAL_MS: u64 = 500;
 
-/// Time for requests in flight on a member that is stopping.
+/// How long a tunnel client lets in-flight requests finish on a member that is stopping.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Largest hello. Unknown callers may send one.
+/// Size limit of a client's `Hello`. The node reads that message before the caller is authenticated.
 pub(crate) const HELLO_MAX_BYTES: u64 = crate::wire::protocols::CLIENT_HELLO_MAX_BYTES;
 
-/// The code with which a node closes a connection that may be tried again.
+/// The QUIC close code by which a node tells a client that it may try again.
 const NOT_NOW: u32 = 503;
 
 /// The reason with which a node closes the connection if the client's hello names another cluster. Clients compare the text, so
 /// it must stay stable.
 const OTHER_CLUSTER_REASON: &str = "it is not a member of the ticket's cluster";
 
-/// Sent in place of `OTHER_CLUSTER_REASON` if `aspen-node recover` has made the node's cluster from the ticket's cluster, or the
-/// reverse. Clients compare the text, so it must stay stable.
+/// The close reason that replaces `OTHER_CLUSTER_REASON` if the node's cluster and the ticket's cluster are related: `aspen-node
+/// recover` created one from the other. Clients compare the text, so it must stay stable.
 const RECOVERED: &str = "its cluster has another ID than the ticket's, because of `aspen-node recover`";
 
 /// The first message of a client. Must stay stable.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Hello {
-    /// The cluster that it looks for, if it knows.
+    /// The ID of the cluster that the client wants to reach, if the client knows it.
     pub(crate) cluster_id: Option<ClusterId>,
-    /// The secret of its ticket, in case its key is not admitted yet.
+    /// The secret from the client's ticket. The node redeems it if the client's key is not admitted yet.
     pub(crate) secret: Option<JoinSecret>,
-    /// The local address on which the client accepts the TCP connections of programs.
+    /// The address on the client's machine at which local programs connect to the tunnel over TCP.
     pub(crate) listen: SocketAddr,
 }
 
-/// The state of a node. Must stay stable.
+/// The status report that a node sends periodically to each tunnel client. Its encoding must stay stable.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Report {
     pub(crate) has_leader: bool,

@@ -18,7 +18,7 @@ pub struct ClientTicket {
     pub cluster_id: Option<ClusterId>,
     /// Some of the members.
     pub members: Vec<Peer>,
-    /// The secret. It is absent in a ticket for a key that is already admitted.
+    /// The secret with which the client gets its key admitted. It is absent in a ticket for a key that is already admitted.
     pub secret: Option<JoinSecret>,
 }
 
@@ -28,7 +28,7 @@ pub enum ParseClientTicketError {
     /// The string is a join ticket, which is meant for a new node.
     #[error("the ticket is a join ticket, which makes a node a member")]
     JoinTicket,
-    /// It is something else, or only a part of a ticket.
+    /// The string is not a ticket that a client can use, or is only part of one.
     #[error("the ticket is invalid; a complete one is a single word that starts with '{CLIENT_TICKET_KIND}'")]
     Malformed,
 }

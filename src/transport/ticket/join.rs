@@ -17,7 +17,8 @@ pub const JOIN_TICKET_MEMBERS_MAX_COUNT: usize = 5;
 /// The prefix of a client ticket's text. Must stay stable.
 pub(crate) const CLIENT_TICKET_KIND: &str = "aspenclient";
 
-/// A secret that admits nodes, or a client. It is printed only as part of its ticket.
+/// The random secret in a ticket, which entitles new nodes or a client to be admitted. It is printed only as part of its ticket,
+/// never in debug output.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
 #[debug("JoinSecret")]
 pub struct JoinSecret([u8; 32]);
@@ -39,7 +40,7 @@ impl JoinSecret {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 #[display("{}", self.encode_string())]
 pub struct JoinTicket {
-    /// The cluster.
+    /// The ID of the cluster to join.
     pub cluster_id: ClusterId,
     /// Some of its members.
     pub members: Vec<Peer>,
@@ -72,7 +73,7 @@ impl JoinTicket {
     /// line.
     pub fn hide_in(message: &str) -> String {
         [Self::KIND, CLIENT_TICKET_KIND].into_iter().fold(message.to_owned(), |message, kind| {
-            // A ticket may be wrapped, or in upper case.
+            // Skip letters of either case and line breaks, because a ticket may be in upper case or wrapped over lines.
             let is_of_ticket = |c: char| c.is_ascii_alphanumeric() || matches!(c, '\r' | '\n');
             let lower = message.to_ascii_lowercase();
             let mut shown = String::new();

@@ -23,7 +23,7 @@ pub enum ParseTicketError {
         "it is a join ticket, a secret with which a new node joins by itself: start the new node with it, `aspen-node --join TICKET`"
     )]
     JoinTicket,
-    /// It is something else.
+    /// The string is neither a valid node ticket nor a join ticket.
     #[error("'{start}…' is not a node ticket ({reason}): a ticket starts with '{kind}' and is stored in the file `endpoint` of a node's data directory", kind = NodeTicket::KIND)]
     Malformed {
         /// The first characters of the string.

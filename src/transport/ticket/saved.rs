@@ -3,17 +3,17 @@
 use aspen_client::text::encoded_word;
 use iroh_tickets::Ticket;
 
-/// Whether the text begins as a ticket of this kind does.
+/// Whether `text` starts with the prefix of the ticket type `T`. Line wrapping, quotes, case and comments are ignored.
 pub(super) fn is_kind<T: Ticket>(text: &str) -> bool {
     encoded_word(text).starts_with(T::KIND)
 }
 
-/// Decodes a ticket. The error never quotes it.
+/// Decodes a ticket of type `T` from `text`. The error message never quotes the text.
 pub(super) fn decode<T: Ticket>(text: &str) -> Result<T, String> {
     let word = encoded_word(text);
     let ticket = T::decode_string(&word).map_err(|error| error.to_string())?;
-    // Refuse text after the ticket. White space was removed above, and the decoder ignores trailing bytes, so of two tickets it
-    // would silently drop the second.
+    // Reject any text after the ticket. White space was removed above, and the decoder ignores trailing bytes. Without this
+    // check, a second ticket after the first would be dropped silently.
     if text.trim().contains(char::is_whitespace) && ticket.encode_string() != word {
         return Err("other text follows it".to_owned());
     }

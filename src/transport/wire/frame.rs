@@ -21,24 +21,23 @@ pub(crate) const WIRE_MESSAGE_MAX_BYTES: u64 = 16 * 1024 * 1024;
 /// stream's first message.
 pub(crate) const WIRE_REQUEST_READ_TIMEOUT_MS: u64 = 5_000;
 
-/// Time for the peer to read an answer, or a message with several answers. The node or client that asked gives up
-/// earlier.
+/// Timeout for the peer to accept a message with one or more answers. It is longer than the timeout of the node or client that asked.
 pub(crate) const WIRE_ANSWER_TIMEOUT_MS: u64 = 10_000;
 
-/// The bytes of the longest varint in front of a message.
+/// The most bytes that a message's length prefix, a varint, can take.
 const LEN_MAX_BYTES: usize = 4;
 
 /// The most memory that is allocated for a message before its bytes arrive. Most messages fit.
 const FIRST_BUFFER_MAX_BYTES: usize = 8 * 1024;
 
-/// When the buffer for a message is full, it grows by at most this multiple of the bytes that have arrived. The factor is large,
-/// so that the buffer grows in few steps, because each step may copy those bytes.
+/// When a message's receive buffer is full, it grows by at most this factor times the bytes received so far. The factor is large
+/// to keep reallocations few, because each one may copy the buffer.
 const BUFFER_GROWTH_FACTOR: usize = 32;
 
 const _: () = assert!((limits::APPEND_BATCH_MAX_BYTES as u64) * 2 < WIRE_MESSAGE_MAX_BYTES);
 const _: () = assert!(limits::CLIENT_ATTEMPT_TIMEOUT_MS < WIRE_ANSWER_TIMEOUT_MS);
 
-/// Why one stream ended.
+/// Why reading or writing a message on a stream failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StreamError {
     #[error("no complete message within {0} ms")]
@@ -59,7 +58,8 @@ pub(crate) enum StreamError {
     Send(String),
 }
 
-/// Reads the first message of a stream, which is due as soon as the stream is open.
+/// Reads and decodes the first message of a stream. The read timeout starts at once, because a peer must send that message as
+/// soon as it opens the stream.
 pub(crate) async fn read_first<T: DeserializeOwned>(
     recv: &mut (impl AsyncRead + Unpin),
 ) -> Result<T, StreamError> {
@@ -112,7 +112,8 @@ pub(crate) async fn read_rest<T: DeserializeOwned>(
     Ok(postcard::from_bytes(&in_time(read_bytes(recv, len)).await?)?)
 }
 
-/// Reads the next message without a timeout, so the caller must end a wait that stalls. Returns `None` if the stream ends first.
+/// Reads and decodes the next message. Returns `None` if the stream ends before a message begins. There is no timeout, so the
+/// caller must detect a stalled stream itself.
 pub(crate) async fn read_message<T: DeserializeOwned>(
     recv: &mut (impl AsyncRead + Unpin),
 ) -> Result<Option<T>, StreamError> {
@@ -121,9 +122,10 @@ pub(crate) async fn read_message<T: DeserializeOwned>(
     Ok(Some(postcard::from_bytes(&read_bytes(recv, len).await?)?))
 }
 
-/// Writes a message's length, and then the message. The caller must set a timeout, and must not use the stream again if it gives up.
+/// Writes a message's length, and then the message. The caller must set a timeout, and must not use the stream again after that
+/// timeout expires.
 ///
-/// QUIC takes over the buffer in which the message is encoded, whereas irpc's sender would have it copied once more.
+/// The encoded buffer is handed to QUIC without copying. irpc's sender would copy it once more.
 pub(crate) async fn send_message(send: &mut SendStream, message: impl Serialize) -> Result<(), StreamError> {
     let len = postcard::experimental::serialized_size(&message)?;
     check(len as u64, WIRE_MESSAGE_MAX_BYTES)?;

@@ -1,5 +1,5 @@
-//! The messages between nodes. Encoded with postcard; fields and variants are only ever added at the
-//! end, and the ALPN's number grows when that is not enough.
+//! The messages between nodes, which are encoded with postcard. Add new fields and variants only at the end. Any other change
+//! needs a new version number in the protocol's ALPN.
 
 use std::net::SocketAddr;
 
@@ -35,12 +35,13 @@ pub(crate) fn accepted_alpns() -> Vec<Vec<u8>> {
     PROTOCOLS.iter().map(|protocol| protocol.name).chain(aliases).map(<[u8]>::to_vec).collect()
 }
 
-/// Returns the current ALPN of a connection's protocol, even if the connection was made with the older ALPN that is its alias.
+/// Returns the current ALPN of a connection's protocol, even if the connection was negotiated with an older ALPN of that protocol.
 pub(crate) fn protocol_of(connection: &Connection) -> &[u8] {
     Protocol::named(connection.alpn()).map_or(connection.alpn(), |protocol| protocol.name)
 }
 
-/// Whether the connection uses its protocol's alias, which means that the peer knows only version 1 of the protocol.
+/// Whether the connection was negotiated with its protocol's older ALPN (its alias). That means that the peer knows only version
+/// 1 of the protocol.
 pub(crate) fn uses_alias(connection: &Connection) -> bool {
     protocol_of(connection) != connection.alpn()
 }
@@ -86,9 +87,9 @@ pub(crate) struct Hello {
     pub cluster_id: Option<ClusterId>,
     /// The caller's key and current addresses.
     pub info: NodeInfo,
-    /// The caller's process, and its data directory.
+    /// Identifies the caller's current run and its data directory.
     pub process: Process,
-    /// The boot numbers of the caller's last starts, the newest first.
+    /// The random boot numbers that identify the caller's most recent starts, newest first.
     #[serde(deserialize_with = "or_empty")]
     pub boots: Vec<u64>,
     /// The caller's report of how far its log goes, whether it votes and serves, and which nodes it knows to have started on a
@@ -106,9 +107,9 @@ pub(crate) struct Welcome {
     pub cluster_id: Option<ClusterId>,
     /// The answering node's key and current addresses.
     pub info: NodeInfo,
-    /// Its process, and its data directory.
+    /// Identifies the answering node's current run and its data directory.
     pub process: Process,
-    /// The boot numbers of its last starts, the newest first.
+    /// The random boot numbers that identify the answering node's most recent starts, newest first.
     #[serde(deserialize_with = "or_empty")]
     pub boots: Vec<u64>,
     /// The answering node's report of how far its log goes and whether it votes and serves, with its response to the caller's report.
@@ -116,7 +117,8 @@ pub(crate) struct Welcome {
     pub testimony: Option<Testimony>,
 }
 
-/// Reads a field at the end of a message, or returns its default, because earlier releases do not send the field.
+/// Deserializes a field at the end of a message, and returns the field's default if that fails. This keeps messages readable
+/// from earlier releases, which do not send the field.
 #[expect(clippy::unnecessary_wraps, reason = "serde asks for a result")]
 pub(crate) fn or_empty<'de, D: serde::Deserializer<'de>, T: Deserialize<'de> + Default>(
     deserializer: D,
@@ -158,7 +160,8 @@ pub(crate) enum Refusal {
     Apart(String),
 }
 
-/// Raft's messages, and what followers forward.
+/// The RPCs between nodes on `ALPN_RAFT`: Raft's own messages, requests that followers forward to the leader, and calls for
+/// bootstrap, discovery and rollback detection.
 #[rpc_requests(message = RaftRpcMessage)]
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum RaftRpcProtocol {
@@ -174,16 +177,18 @@ pub(crate) enum RaftRpcProtocol {
     /// The leader transfers its leadership.
     #[rpc(tx = oneshot::Sender<Result<TransferReply, String>>)]
     TransferLeader(TransferLeadership),
-    /// A request that only the leader can serve. Only members without a control actor send it.
+    /// One request that only the leader can serve, on its own stream. It carries disk reports and reads through the leader.
+    /// Members without a control actor also use it for control plane calls.
     #[rpc(tx = oneshot::Sender<ForwardAnswer>)]
     Forward(Forwarded),
     /// Asks for the cluster's membership.
     #[rpc(tx = oneshot::Sender<Members>)]
     Members(AskMembers),
-    /// A stream of requests that only the leader can serve, each answered when it is served.
+    /// A stream of requests that only the leader can serve. Each answer is sent as soon as it is ready, so answers may arrive
+    /// out of order.
     #[rpc(tx = mpsc::Sender<Numbered<ForwardAnswer>>, rx = mpsc::Receiver<Numbered<ForwardRequest>>)]
     ForwardMany(ForwardStream),
-    /// Asks for the callee's state in a static bootstrap.
+    /// Asks for the callee's state in a static bootstrap, which creates a cluster from the initial members in the settings.
     #[rpc(tx = oneshot::Sender<BootstrapView>)]
     AskBootstrap(AskBootstrap),
     /// Asks the callee to agree to a static bootstrap.
@@ -195,15 +200,15 @@ pub(crate) enum RaftRpcProtocol {
     /// Sends the membership to a new node.
     #[rpc(tx = oneshot::Sender<()>)]
     ReportMembers(ReportMembers),
-    /// Reports the caller's last committed entry and its vote, by which the callee can later detect a rollback of the caller's
-    /// data. The answer is the furthest such position that the caller has ever reported.
+    /// Reports the caller's last committed entry and its vote. The callee remembers them, so that it can later detect a rollback
+    /// of the caller's data. The answer is the furthest such position that the caller has ever reported.
     #[rpc(tx = oneshot::Sender<DurablePosition>)]
     ReportDurablePosition(ReportDurablePosition),
-    /// The address under which the caller sees the callee.
+    /// Tells the callee from which address its packets reach the caller, for NAT traversal.
     #[rpc(tx = oneshot::Sender<()>)]
     ReportObservedAddress(ReportObservedAddress),
-    /// Asks for vouchers, which are signed memberships: the one that the callee signs for its own membership, and those that it
-    /// has stored from other members.
+    /// Asks for vouchers, which are signed member lists. The callee returns one that it signs for the membership in its log,
+    /// plus those that it has stored from other members.
     #[rpc(tx = oneshot::Sender<Vec<Voucher>>)]
     Vouchers(AskVouchers),
     /// Asks whether the callee's log has the caller's entries. It needs cluster version 5.
@@ -215,7 +220,7 @@ pub(crate) enum RaftRpcProtocol {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct AppendStream;
 
-/// Entries or a heartbeat.
+/// One message on a stream of appends: log entries, or a heartbeat.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Append {
     /// Raft's request.
@@ -257,11 +262,11 @@ pub(crate) struct AskMembers;
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Compare(pub Question);
 
-/// A request for vouchers.
+/// Asks a member for its vouchers, which are member lists that members have signed.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct AskVouchers;
 
-/// Asks for a node's state in a static bootstrap.
+/// Asks for a node's state in a static bootstrap, which creates a cluster from the initial members in the settings.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct AskBootstrap;
 
@@ -277,40 +282,41 @@ pub(crate) struct GossipTo(pub Peer);
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct ReportMembers(pub Members);
 
-/// A member's report of its durable position.
+/// A member's report of how far its log and vote are on disk. The receiver uses it to detect a later rollback of that member's data.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct ReportDurablePosition {
-    /// The boot number of the reporting process.
+    /// The random number that identifies this run of the reporting member's process.
     pub boot: u64,
-    /// Its last committed entry and its vote.
+    /// The reporting member's last committed entry, and its vote.
     pub reached: DurablePosition,
 }
 
-/// The address under which the caller sees the callee.
+/// Tells the callee from which address its packets reach the caller, for NAT traversal.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct ReportObservedAddress(pub SocketAddr);
 
-/// Snapshots.
+/// The requests by which a leader transfers a snapshot to another node.
 #[rpc_requests(message = SnapshotRpcMessage)]
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum SnapshotRpcProtocol {
-    /// A complete snapshot, in chunks.
+    /// Sends a finished snapshot in chunks, from its first byte. The transfer cannot be resumed.
     #[rpc(tx = oneshot::Sender<SnapshotReply>, rx = mpsc::Receiver<Bytes>)]
     Install(InstallSnapshot),
     /// Offers a snapshot, and sends it from the offset that the receiver names. Release 0.1.1 drops this stream without an answer.
     #[rpc(tx = mpsc::Sender<OfferAnswer>, rx = mpsc::Receiver<Bytes>)]
     Offer(OfferSnapshot),
-    /// Offers a snapshot that is still being written. An empty chunk marks its end. Release 0.1.3 drops this stream without an
-    /// answer. So does a receiver that needs the exact length to know whether it has enough disk space.
+    /// Offers a snapshot that is still being written. An empty chunk marks its end. A receiver of release 0.1.3 drops this
+    /// stream without an answer. A newer receiver does the same if the announced upper limit does not fit on its disk, because
+    /// it then needs the exact length.
     #[rpc(tx = mpsc::Sender<OfferAnswer>, rx = mpsc::Receiver<Bytes>)]
     OfferGrowing(OfferGrowing),
 }
 
-/// A snapshot that is being written. Its `len` is an upper limit.
+/// The offer of a snapshot that is still being written. The header's `len` is only an upper limit on the snapshot's length.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct OfferGrowing(pub InstallSnapshot);
 
-/// A snapshot of which the receiver may have a part already.
+/// The offer of a finished snapshot. The receiver may already have part of it, and answers with the offset to send from.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct OfferSnapshot {
     /// The snapshot's metadata and total length.
@@ -319,10 +325,10 @@ pub(crate) struct OfferSnapshot {
     pub checksum: u32,
 }
 
-/// The answers of the receiver of an offer.
+/// A receiver's answer to the offer of a snapshot.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum OfferAnswer {
-    /// It has the bytes before this offset, and waits for the rest.
+    /// The receiver already has the snapshot's bytes before this offset, and asks for the rest.
     SendFrom(u64),
     /// The final answer: the snapshot is installed, or why it is not.
     Ended(SnapshotReply),
@@ -333,17 +339,17 @@ pub(crate) enum OfferAnswer {
 pub(crate) struct InstallSnapshot {
     /// The leader's vote.
     pub vote: Vote,
-    /// What the snapshot holds.
+    /// Raft's metadata of the snapshot, such as the last log entry that it covers.
     pub meta: SnapshotMeta,
-    /// How many bytes follow.
+    /// The snapshot's total length in bytes. In an `OfferGrowing`, it is an upper limit.
     pub len: u64,
 }
 
 /// The code that a refused connection is closed with.
 pub const REFUSED: u32 = 403;
 
-/// The code that closes a connection that the peer should dial again.
+/// The QUIC close code that tells the peer to dial again.
 pub(crate) const DIAL_AGAIN: u32 = 409;
 
-/// The most addresses of one node that others remember.
+/// The most addresses that a node remembers for each peer.
 pub const PEER_ADDRESSES_MAX_COUNT: usize = 16;

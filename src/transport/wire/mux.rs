@@ -1,12 +1,11 @@
-//! Streams of numbered requests and their answers. One message carries many of them, in the order in which
-//! they become ready.
+//! Multiplexes many requests and their answers over one stream. Each request has a number, which its answer repeats. One message
+//! carries a batch of requests or answers, in the order in which they become ready.
 //!
-//! Nodes forward their clients' requests on such a stream. One end sends
-//! ([`client`]), the other answers ([`server`]).
+//! Nodes forward their clients' requests on such a stream. One end sends ([`client`]), the other answers ([`server`]).
 //!
 //! # Invariants
-//! A message with more than `FORWARD_BATCH_MAX_COUNT` requests or answers is refused while it
-//! is decoded.
+//!
+//! A message with more than `FORWARD_BATCH_MAX_COUNT` requests or answers is refused while it is decoded.
 
 pub(crate) mod client;
 pub(crate) mod server;
@@ -20,10 +19,12 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::frame::WIRE_MESSAGE_MAX_BYTES;
 
-/// The most requests or answers in one message. The clients of one node seldom have more in flight.
+/// The most requests or answers that are batched into one message. All clients of one node together seldom have more requests in
+/// flight.
 pub(crate) const FORWARD_BATCH_MAX_COUNT: usize = 256;
 
-/// Once the requests, or the read data in the answers, of a message reach this many bytes, no further one is added to that message.
+/// A batch takes no further requests or answers once its payload reaches this many bytes. For answers, the payload is the data
+/// that was read.
 const FORWARD_BATCH_MAX_BYTES: usize = 1024 * 1024;
 
 const _: () =
@@ -31,12 +32,12 @@ const _: () =
 
 /// A request or an answer whose size counts toward the limit of a message.
 pub(crate) trait Payload {
-    /// Length of the keys, values or requests in it.
+    /// Returns the size in bytes of the keys, values or encoded requests that this item carries.
     fn payload_bytes(&self) -> usize;
 }
 
-/// A batch of requests, each with a number that is unique on its stream, or of answers with the numbers of
-/// their requests.
+/// A batch of requests or answers, each paired with a number. A request's number is unique on its stream, and an answer has the
+/// number of its request.
 #[derive(Debug, Serialize)]
 pub(crate) struct Numbered<T>(pub Vec<(u64, T)>);
 

@@ -14,35 +14,37 @@ use aspen_membership::vouchers::VOUCHERS_MAX_BYTES;
 pub(crate) const ALPN_RAFT: &[u8] = b"aspen/raft/2";
 /// Snapshots, on connections of their own.
 pub(crate) const ALPN_SNAPSHOT: &[u8] = b"aspen/snapshot/2";
-/// Requests of clients, which are not nodes.
+/// The ALPN on which clients tunnel their requests to a node's client port.
 pub(crate) const ALPN_CLIENT: &[u8] = b"aspen/client/2";
 /// New nodes that present a join ticket.
 pub(crate) const ALPN_JOIN: &[u8] = b"aspen/join/2";
-/// Nodes that know a host name and the cluster secret.
+/// The ALPN for callers that have found this node by its host name, and authenticate with the cluster secret.
 pub(crate) const ALPN_NAME: &[u8] = b"aspen/name/1";
-/// Machines that apply for a node ID by their key.
+/// The ALPN on which a machine applies for a node ID, identified by its public key.
 pub(crate) const ALPN_APPLY: &[u8] = b"aspen/apply/1";
-/// Members that prove their membership to a member that does not know them, with vouchers that other members have signed.
+/// The ALPN on which a member proves its membership to a member that does not know it. The proof is a set of vouchers: member
+/// lists that other members have signed.
 pub(crate) const ALPN_VOUCHER: &[u8] = b"aspen/voucher/1";
-/// Statements about runs of `aspen-node recover`, between current members and those that a recovery has removed.
+/// The ALPN on which nodes tell each other about runs of `aspen-node recover`. Current members use it, and so do members that a
+/// recovery has removed.
 pub(crate) const ALPN_RECOVERY: &[u8] = b"aspen/recovery/1";
 /// The control plane's `ractor_cluster` sessions between members.
 pub(crate) const ALPN_ACTOR: &[u8] = b"aspen/actor/2";
 /// The control plane's older calls to a node's agent, which are used with members that have no control actor.
 pub(crate) const ALPN_AGENT: &[u8] = b"aspen/agent/1";
 
-/// Largest request to join or to apply: a secret and some addresses.
+/// Size limit of a request to join a cluster or to apply for a node ID. Such a request holds a secret and some addresses.
 pub(crate) const JOIN_REQUEST_MAX_BYTES: u64 = 4 * 1024;
 
-/// Size limit of a request on `ALPN_NAME`. The largest request has the caller's host name, and one key from the node at each
-/// other host name.
+/// Size limit of a request on `ALPN_NAME`. The largest request has the caller's host name, and one public key for each other
+/// host name in the cluster.
 pub(crate) const NAME_REQUEST_MAX_BYTES: u64 = 4 * 1024;
 
-/// Largest hello of a client.
+/// Size limit of the hello, the first message that a tunnel client sends.
 pub(crate) const CLIENT_HELLO_MAX_BYTES: u64 = 256;
 
-/// Size limit of a statement on `ALPN_RECOVERY`. Release 0.1.3 reads only [`NOTICES_MAX_BYTES`], which is enough unless the
-/// statement has 16 notices of recoveries.
+/// Size limit of a message on `ALPN_RECOVERY`. Release 0.1.3 accepts only [`NOTICES_MAX_BYTES`]. A message stays within that
+/// smaller limit unless it reports 16 recoveries.
 pub(crate) const STATEMENT_MAX_BYTES: u64 = NOTICES_MAX_BYTES + 2 * 1024;
 
 /// One protocol of the peer port.
@@ -50,8 +52,8 @@ pub(crate) const STATEMENT_MAX_BYTES: u64 = NOTICES_MAX_BYTES + 2 * 1024;
 pub(crate) struct Protocol {
     /// Its ALPN.
     pub name: &'static [u8],
-    /// The ALPN that release 0.1.1 uses for this protocol. Release 0.1.0 uses the same ALPN for other messages, which
-    /// `legacy.rs` recognizes.
+    /// The older ALPN that release 0.1.1 uses for this protocol. Release 0.1.0 uses that ALPN too, but with incompatible
+    /// messages, which `legacy.rs` recognizes.
     pub alias: Option<&'static [u8]>,
     pub callers: Callers,
     /// The largest message that is read from a caller that is not admitted.
@@ -60,7 +62,8 @@ pub(crate) struct Protocol {
     pub handler: Handler,
 }
 
-/// The callers that pass the check after the handshake. The connections of all others are closed.
+/// Which callers may use a protocol. The caller's key is checked after the handshake, and the connection is closed if the key
+/// does not qualify.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Callers {
     Members,
@@ -72,27 +75,27 @@ pub(crate) enum Callers {
 /// How a caller is authenticated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Proof {
-    /// Its key is admitted, and its hello is accepted.
+    /// The caller's key must be admitted, and its opening hello message must be accepted.
     KeyAndHello,
-    /// Its key is a client's, or it has a client's ticket.
+    /// The caller's key must belong to an admitted client, or the caller must present a client ticket.
     ClientKeyOrTicket,
     JoinTicket,
     ClusterSecret,
-    /// The settings list the caller's key, or it was a member's key. A join ticket is accepted too, except while unknown callers
-    /// are screened after a flood.
+    /// The caller's key must be listed in the settings, or be a former member's key. A join ticket is accepted too, except once
+    /// a flood of unknown callers has turned on screening.
     MachineKey,
-    /// Its vouchers show that it is a member.
+    /// The caller must present vouchers (signed member lists) that show it to be a member.
     Vouchers,
-    /// A member has signed its statement.
+    /// The caller's statement about recoveries must be signed with a member's key.
     SignedStatement,
 }
 
 /// The handler that serves a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Handler {
-    /// The calls between nodes, after a hello.
+    /// Serves the RPCs between nodes, once the caller's hello message is accepted.
     Rpc,
-    /// The control plane, after a hello.
+    /// Hands the connection to the control plane, once the caller's hello message is accepted.
     Control,
     Tunnel,
     Join,

@@ -12,7 +12,7 @@ use aspen_store::types::{Entry, LogId, TypeConfig, Vote};
 use openraft::raft::{self, AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError};
 use serde::{Deserialize, Serialize};
 
-/// Entries of a leader, or a heartbeat if there are none.
+/// The wire form of Raft's AppendEntries request. It is a heartbeat if it has no entries.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct AppendRequest {
     vote: Vote,
@@ -40,9 +40,9 @@ pub(crate) type AppendReply = Result<Option<LogId>, AppendRefusal>;
 /// Why a follower has refused an [`AppendRequest`].
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum AppendRefusal {
-    /// Its log lacks the entry that precedes those of the request.
+    /// The follower's log lacks the entry that precedes the request's entries.
     Conflict(LogId),
-    /// It has given a later vote.
+    /// The follower has a later vote than the request's. Holds the follower's vote.
     HigherVote(Vote),
 }
 
@@ -78,11 +78,11 @@ impl From<raft::VoteRequest<TypeConfig>> for VoteRequest {
 }
 
 impl VoteRequest {
-    /// Converts this message into openraft's request, on a voter whose current vote is `own`.
+    /// Converts this message into openraft's vote request. `own` is the current vote of the node that received it.
     ///
-    /// openraft honours a leadership transfer only if the request names the vote that the voter follows. The message has only a
-    /// flag, so this fills in `own`. If the voter has already reached the candidate's term, the transfer is outdated, and the
-    /// request names no vote.
+    /// openraft honours a leadership transfer only if the request names the vote that the receiver currently follows. The wire
+    /// message has only the flag `is_transfer`, so this fills in `own`. If the receiver has already reached the candidate's
+    /// term, the transfer is outdated, and the request names no vote.
     pub(crate) fn for_voter(self, own: Vote) -> raft::VoteRequest<TypeConfig> {
         let Self { vote, last_log_id, is_transfer } = self;
         let counts = is_transfer && own.leader_id().term < vote.leader_id().term;
@@ -137,12 +137,12 @@ impl From<TransferRequest> for raft::TransferLeaderRequest<TypeConfig> {
 /// A voter's reply to a [`TransferRequest`].
 pub(crate) type TransferReply = Result<(), TransferRefusal>;
 
-/// Why the target of a transfer does not campaign.
+/// Why the node that was chosen as the next leader in a leadership transfer does not start an election.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum TransferRefusal {
-    /// It follows another leader by now.
+    /// The chosen node already follows another leader.
     VoteChanged { expected: Vote, actual: Vote },
-    /// It has not flushed the leader's last entry in time.
+    /// The chosen node has not flushed the leader's last log entry in time.
     LogNotFlushed { expected: Option<LogId>, actual: Option<LogId> },
 }
 

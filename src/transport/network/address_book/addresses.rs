@@ -1,9 +1,10 @@
-//! Combines the addresses of a node from all sources.
+//! Merges the addresses of a node from all sources: its hello, the membership, its declaration, DNS and gossip.
 //!
 //! # Invariants
+//!
 //! - A dial tries the addresses of all sources, so a wrong source cannot displace a right one.
-//! - A list that is stored or passed on has at most [`PEER_ADDRESSES_MAX_COUNT`] addresses. It begins with the address
-//!   that last worked, followed by the first address of each source.
+//! - A list that is stored or passed on has at most [`PEER_ADDRESSES_MAX_COUNT`] addresses. It begins with the address that last
+//!   worked, followed by the first address of each source.
 
 use std::net::SocketAddr;
 
@@ -24,7 +25,8 @@ impl AddressBook {
         }
     }
 
-    /// Returns a known node, with as many of its best addresses as a ticket holds.
+    /// Returns a known node with its addresses, best first. They are cut to `PEER_ADDRESSES_MAX_COUNT`, the most that fit into a
+    /// ticket.
     pub fn lookup(&self, node_id: NodeId) -> Option<Peer> {
         self.lock().merged(node_id).map(|info| limited(node_id, info))
     }
@@ -40,7 +42,7 @@ impl AddressBook {
         state.known.ids().into_iter().filter_map(|id| Some(limited(id, state.merged(id)?))).collect()
     }
 
-    /// All known nodes without their unverified addresses, to be stored.
+    /// Returns the known nodes that the caller should store on disk. Addresses from gossip, mDNS and DNS are left out.
     pub fn to_keep(&self) -> Vec<Peer> {
         let state = self.lock();
         let ids = state.known.to_store().into_iter().map(|peer| peer.node_id);

@@ -54,10 +54,12 @@ impl FromStr for HostName {
 }
 
 impl HostName {
-    /// An entry of `initial_cluster`: a host name or an IP address, with or without a port.
+    /// Parses an entry of the setting `initial_cluster`: a host name or an IP address, with an optional port that defaults to
+    /// `default_port`.
     ///
     /// # Errors
-    /// If it is neither.
+    ///
+    /// Fails if the text is neither a host name nor an IP address.
     pub fn of_member(text: &str, default_port: u16) -> Result<Self, ParseHostNameError> {
         let text = text.trim().to_ascii_lowercase();
         if let Ok(ip) = text.trim_matches(['[', ']']).parse::<IpAddr>() {
@@ -96,7 +98,8 @@ impl AddressBook {
         admitted.flat_map(|(key, names)| names.keys().map(|name| (*key, name.clone()))).collect()
     }
 
-    /// Replaces the addresses of one name.
+    /// Records that `name`, a host name of the node with this key, now resolves to `addresses`. They replace the name's earlier
+    /// addresses.
     pub(crate) fn resolved(&self, key: &PublicKey, name: &HostName, mut addresses: Vec<SocketAddr>) {
         addresses.truncate(RESOLVED_MAX_COUNT);
         let mut state = self.lock();

@@ -22,8 +22,8 @@ const LARGE_BYTES: u16 = 1_200;
 /// The UDP payload of a small probe. It fits through any link, and is still larger than the answer to a probe.
 const SMALL_BYTES: u16 = 128;
 
-/// The number of large probes. Each is sent between two small ones, so that random loss or a starting node is not
-/// mistaken for a small MTU.
+/// The number of large probe packets. Each is sent between two small ones, and a small MTU is reported only if just the small
+/// ones are answered. So random loss, or a node that is still starting, is not mistaken for a small MTU.
 const LARGE_COUNT: u8 = 4;
 
 /// How long to wait for the answers to all probes. It is enough even for a path between continents.
@@ -33,7 +33,7 @@ const PROBE_TIMEOUT_MS: u64 = 500;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Obstacle {
     LargePacketsLost,
-    /// The path's MTU is too small. The value is the kernel's, in bytes.
+    /// The path's MTU is too small for QUIC. The value is that MTU in bytes, as the kernel reports it.
     Mtu(u16),
     NoRoute,
     /// The endpoint has no socket of the address's IP version.
@@ -50,8 +50,8 @@ pub(super) fn lacks_route(ip: IpAddr) -> bool {
     matches!(open(&any, SocketAddr::new(ip, 1)), Err(Some(Obstacle::NoRoute)))
 }
 
-/// Connects a new UDP socket to `addr`, from the IP address of one of the `bound` sockets. This sends nothing.
-/// `Err(None)` is a failure that says nothing about the path.
+/// Checks the path to `addr` without sending anything, by connecting a new UDP socket from the IP address of one of the `bound`
+/// sockets. Returns that socket, or the obstacle that was found. `Err(None)` is a failure that says nothing about the path.
 pub(super) fn open(bound: &[SocketAddr], addr: SocketAddr) -> Result<UdpSocket, Option<Obstacle>> {
     let own = bound.iter().find(|own| own.is_ipv4() == addr.is_ipv4()).ok_or(Obstacle::NoSocket)?;
     let socket = UdpSocket::bind((own.ip(), 0)).map_err(|_| None)?;

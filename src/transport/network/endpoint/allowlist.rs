@@ -17,24 +17,24 @@ use crate::ticket::node::public_key;
 use crate::wire::messages::REFUSED;
 use crate::wire::protocols::{Callers, Protocol};
 
-/// The most rejected keys that are remembered, so that not every attempt is logged. An operator would not read
-/// about more of them.
+/// The most rejected keys that are remembered to limit how often each is logged. While the table is full, further rejections are
+/// not logged, because an operator would not read about more keys than this.
 const REJECTED_KEYS_MAX_COUNT: usize = 64;
 
-/// A refused key is logged only if it is still unknown after this time. Refusals are normal while a node joins: it exchanges
-/// calls with the members before all of them have heard of it.
+/// A rejected key is logged only if it is still unknown after this time. Rejections are normal while a node joins, because it
+/// connects to the members before all of them know about it.
 const JOINING_GRACE_MS: u64 = 5_000;
 
 /// The reason that is sent to a caller whose key is unknown.
 pub(crate) const UNKNOWN_KEY_REASON: &str = "the key is neither a member's nor a declared peer's";
 
-/// The keys that may connect, and for what.
+/// Decides which public keys may connect to this node, and which protocols each may use.
 #[derive(Clone, Debug)]
 pub(crate) struct AllowedKeys {
     book: AddressBook,
     access: AccessList,
-    /// The keys of the members that `aspen-node recover` on this node has removed. They may still use this node's relay, so that
-    /// they can learn that they must stop.
+    /// The keys of the members that were removed by running `aspen-node recover` on this node. Those members may still use this
+    /// node's relay, so that they can learn that they must stop.
     lost: Arc<Mutex<Vec<PublicKey>>>,
 }
 
@@ -64,11 +64,11 @@ impl AllowedKeys {
     }
 }
 
-/// Decides which attempts of rejected keys are logged. Clones share their state.
+/// Limits how often rejected connection attempts are logged, by remembering when each key was last logged. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RejectionLog(Arc<Mutex<HashMap<PublicKey, Instant>>>);
 
-/// Whether a rejected key has called before.
+/// Whether a rejected key's connection attempt is the first one to be logged, or a repeated one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Call {
     First,
@@ -81,7 +81,8 @@ impl RejectionLog {
         self.note_attempt(key).is_some()
     }
 
-    /// Records an attempt. If it is to be logged, returns whether it is the key's first one.
+    /// Records a connection attempt by a rejected key. Returns `None` if the attempt should not be logged, and otherwise whether
+    /// the key was logged before.
     fn note_attempt(&self, key: PublicKey) -> Option<Call> {
         let interval = Duration::from_millis(UNAUTHENTICATED_LOG_INTERVAL_MS);
         let mut logged = self.0.lock().expect("no code panics while it holds this lock");
@@ -96,13 +97,15 @@ impl RejectionLog {
         Some(if before.is_some() { Call::Again } else { Call::First })
     }
 
-    /// Suppresses the log lines about this key for one interval, because the key will be admitted soon.
+    /// Suppresses log lines about rejections of this key for `UNAUTHENTICATED_LOG_INTERVAL_MS`. Call it for a key that will be
+    /// admitted soon.
     pub(crate) fn expect_call_of(&self, key: PublicKey) {
         self.note_attempt(key);
     }
 }
 
-/// Admits known keys and rejects all others.
+/// An iroh hook that checks the caller's key after each incoming handshake. It rejects the connection unless that key may use
+/// the requested protocol.
 #[derive(Debug)]
 pub(crate) struct HandshakeCheck {
     allowed_keys: AllowedKeys,
@@ -122,10 +125,10 @@ impl HandshakeCheck {
         Self { allowed_keys, log, unknown_count, metadata }
     }
 
-    /// Returns the advice to log when an unknown key calls this node while it is the only member of its cluster.
+    /// Returns the advice to log when an unknown key tries to connect while this node is the only member of its cluster.
     ///
-    /// The advice depends on whether the key has called before. A new node calls once, and then waits until it is added. A key
-    /// that keeps calling may belong to a member of a cluster that this node has forgotten.
+    /// The advice depends on whether the key has tried before. A new node tries once, and then waits until it is added. A key
+    /// that keeps trying may belong to a member of a cluster that this node has forgotten.
     fn what_it_may_mean(&self, call: Call) -> String {
         let to_add = "a new node becomes a member with `aspen member add-learner TICKET`, or by itself with a join ticket (`aspen ticket new`)";
         if call == Call::First {
@@ -140,9 +143,9 @@ impl HandshakeCheck {
 
 impl EndpointHooks for HandshakeCheck {
     async fn after_handshake(&self, connection: &Connection) -> AfterHandshakeOutcome {
-        // Accept in two cases. If this node is the caller, the handshake has already checked the callee's key. If this node has
-        // no ID yet, it rejects callers elsewhere, because a member that is refused here would suspect that it was removed from
-        // the cluster.
+        // Skip the check in two cases. If this node dialed the connection, the handshake has already checked the other side's
+        // key. If this node has no ID yet, other code turns callers away, because a member that is rejected here would suspect
+        // that it was removed from the cluster.
         if connection.side() == Side::Client || !self.metadata.is_named() {
             return AfterHandshakeOutcome::Accept;
         }

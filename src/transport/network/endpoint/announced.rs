@@ -1,12 +1,13 @@
 //! Chooses the addresses that this node announces in hellos, tickets and mDNS. From there they also reach the membership.
 //!
 //! A machine that runs containers has hundreds of addresses, of which perhaps one is reachable from outside. So each address is
-//! classified by [`Kind`], and only those of the kind that is most likely to be reachable are announced. An address of another
-//! kind is added if members use it or the operator names its interface. That never applies to a floating address, such as a
-//! virtual IP, which may move to another machine or go away.
+//! classified by [`Kind`], and only the addresses of the most reachable kind are announced. An address of another kind is added
+//! if members use it, or if the operator names its interface. A floating address, such as a virtual IP, is never added that way,
+//! because it may move to another machine or go away.
 //!
 //! # Invariants
-//! - At most [`PEER_ADDRESSES_MAX_COUNT`] are announced. Other nodes refuse a ticket with more.
+//!
+//! - At most [`PEER_ADDRESSES_MAX_COUNT`] addresses are announced. Other nodes refuse a ticket with more.
 //! - If all addresses fit within the limit, their order does not depend on which of them members use. So a change of the path in
 //!   use does not change the announcement, and causes no new hello.
 
@@ -18,7 +19,8 @@ use crate::network::interfaces::networks::{Network, Networks};
 use crate::network::interfaces::{Address, Kind};
 use crate::wire::messages::PEER_ADDRESSES_MAX_COUNT;
 
-/// Returns the addresses to announce for sockets at `bound`, on a machine that has `addresses`.
+/// Returns the addresses that this node should announce. `bound` has the addresses of its sockets, `addresses` those of the
+/// machine's interfaces, and `seen` those that members have reported for it.
 pub(super) fn choose(
     bound: &[SocketAddr],
     addresses: &[Address],
@@ -57,8 +59,8 @@ pub(super) fn on_wildcard(bound: &[SocketAddr], ip: IpAddr) -> Option<SocketAddr
     Some(SocketAddr::new(ip, socket.port()))
 }
 
-/// Sorts addresses: first those that members use, then those of the default routes. Otherwise the interfaces take
-/// turns, so that one with many addresses does not displace the others.
+/// Sorts addresses by preference: first those that members use, then the source addresses of the default routes. Within each
+/// group it alternates between interfaces, so that an interface with many addresses does not displace the others.
 fn rank(usable: &[(SocketAddr, &Address)], seen: &Seen) -> Vec<SocketAddr> {
     let mut turns = BTreeMap::<_, usize>::new();
     let mut ranked = Vec::new();

@@ -1,11 +1,12 @@
 //! Chooses the candidates: the addresses of this machine that iroh offers to peers for hole punching.
 //!
-//! Candidates cost traffic, because every peer probes all of them after each new connection, and a distant peer also once a
-//! minute. So private addresses that no connection uses are offered only while some connection lacks a direct path.
+//! Candidates cost traffic. Every peer probes all of them after each new connection, and a distant peer also probes them once a
+//! minute. So unused private addresses are offered only while some connection lacks a direct path.
 //!
 //! # Invariants
-//! No private address is offered before a connection needs it, because iroh sends the current candidates with the handshake,
-//! before they can be withdrawn.
+//!
+//! No private address is offered before a connection needs it. iroh sends the current candidates with each handshake, so it
+//! would be too late to withdraw them then.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -17,7 +18,7 @@ use tokio::sync::watch;
 
 use crate::network::interfaces::is_private;
 
-/// The connections that an endpoint has dialed or admitted. Clones share them.
+/// Tracks an endpoint's connections, both those that it has dialed and those that it has admitted. Clones share the list.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Connections(watch::Sender<Vec<WeakConnectionHandle>>);
 
@@ -58,8 +59,9 @@ pub(super) fn local_ip(connection: &Connection) -> Option<IpAddr> {
     }
 }
 
-/// Chooses the candidates to offer from `all`. `used` has the [`local_ip`] of each connection. `external` has the
-/// addresses that iroh offers in any case.
+/// Chooses which addresses of `all` to offer for hole punching: all of them if some connection lacks a direct path, and
+/// otherwise normally just the public ones. `used` has the [`local_ip`] of each connection. `external` has the addresses that
+/// iroh offers in any case.
 pub(super) fn choose(
     all: &BTreeSet<SocketAddr>,
     used: &BTreeSet<Option<IpAddr>>,

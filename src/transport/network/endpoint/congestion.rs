@@ -2,9 +2,9 @@
 //! random packet loss for congestion.
 //!
 //! In noq, the QUIC library, both CUBIC and BBR slow down after single lost packets, so a link with 0.5 % loss carries a
-//! fraction of its rate. BBR does not need losses to find a link's rate, so this module hides them from BBR unless the loss rate
-//! is high. Within one network BBR is slower than CUBIC, because it nearly stops for 200 ms every few seconds to measure the
-//! round trip.
+//! fraction of its rate. BBR can find a link's rate without seeing losses, so this module hides losses from BBR unless the loss
+//! rate is high. Within one network BBR is slower than CUBIC, because it nearly stops for 200 ms every few seconds to measure
+//! the round trip.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -30,12 +30,12 @@ const PACING_MIN_BYTES_PER_S: u64 = 250_000;
 
 /// The pacing rate, as a percentage of the rate that BBR asks for.
 ///
-/// It is above 100 because noq's pacer saves up at most 2 ms of unused sending time. A busy thread therefore sends less than it
-/// may, and BBR would mistake that for the link's rate. Despite the faster pacing, the congestion window keeps the link's queue
-/// near one round trip.
+/// It is above 100 because noq's pacer carries over at most 2 ms of unused sending time. A busy thread misses some of its
+/// sending time and sends below the pacing rate, and BBR would mistake that for the link's rate. Despite the faster pacing, the
+/// congestion window keeps the link's queue near one round trip.
 const PACING_PERCENT: u64 = 150;
 
-/// Makes the controller of each path.
+/// The factory that creates a `PathController` for each QUIC path. That controller chooses CUBIC or BBR by the path's round-trip time.
 #[derive(Debug)]
 pub(super) struct ByDistance;
 
@@ -52,7 +52,7 @@ struct PathController {
     inner: Box<dyn Controller>,
     is_local: bool,
     mtu: u16,
-    /// A moving average over the last packets.
+    /// The fraction of packets that were lost, as a moving average over recent packets.
     loss_rate: f64,
 }
 
@@ -73,8 +73,8 @@ impl PathController {
     }
 }
 
-// The lint requires every method of the trait. If a new version of noq adds a callback, its default would do nothing, and the
-// call would never reach the inner controller.
+// This lint forces every method of the trait to be implemented here. Otherwise a callback that a new version of noq adds would
+// use its empty default, and never reach the inner controller.
 #[deny(clippy::missing_trait_methods)]
 impl Controller for PathController {
     fn on_ack(
@@ -125,8 +125,9 @@ impl Controller for PathController {
 
     fn on_end_acks(&mut self, now: Instant, in_flight: u64, app_limited: bool, largest_pn: Option<u64>) {
         self.inner.on_end_acks(now, in_flight, app_limited, largest_pn);
-        // Call `on_end_acks` a second time. The first call ends BBR's previous application-limited phase, but does not begin a
-        // new one. Outside such a phase, BBR would mistake the heartbeats of an idle path for the link's capacity.
+        // Call `on_end_acks` a second time, so that BBR stays in an application-limited phase. The first call ends the previous
+        // such phase, but does not begin a new one. Outside such a phase, BBR would mistake the heartbeats of an idle path for
+        // the link's capacity.
         if app_limited && !self.is_local {
             self.inner.on_end_acks(now, in_flight, app_limited, largest_pn);
         }

@@ -24,15 +24,16 @@ use crate::network::interfaces::{self, Address};
 use crate::network::open_sockets;
 use crate::network::relay_mux::RelayMux;
 
-/// Pauses between the attempts to cancel netwatch's subscription to route changes. There are several attempts, because
-/// netwatch subscribes in a task of its own.
+/// The pause before each attempt to cancel netwatch's subscription to route changes. There are several attempts, because
+/// netwatch subscribes in its own task, and may not have done so yet.
 const UNSUBSCRIBE_PAUSES_MS: [u64; 5] = [0, 10, 100, 1_000, 10_000];
 
-/// Whether the interfaces are hidden from iroh. Like the list of interfaces that netwatch gets, it applies to the whole
-/// process.
+/// Whether the machine's network interfaces are hidden from iroh. This is a global because the interface list that netwatch sees
+/// is also set for the whole process.
 static IS_HIDDEN: AtomicBool = AtomicBool::new(false);
 
-/// Hides the machine's interfaces from iroh in a node's process, so that iroh knows only the addresses that it is given.
+/// Configures netwatch for a node's process. Normally it hides the machine's interfaces from iroh, so that iroh knows only the
+/// addresses that Aspen gives it.
 ///
 /// The exception is a node that learns its public address from its relay. iroh asks the relay for that address only if it has
 /// found an interface. So such a node lets iroh see the addresses that `best` selects.
@@ -52,7 +53,7 @@ pub(crate) fn configure_client() {
     show_only(|| best(&interfaces::list(), &Networks::default()));
 }
 
-/// Whether iroh offers addresses of this machine by itself.
+/// Whether iroh can see the machine's interfaces, and so offers their addresses to peers by itself.
 pub(crate) fn sees_interfaces() -> bool {
     !IS_HIDDEN.load(Ordering::Relaxed)
 }
@@ -71,8 +72,8 @@ fn best(addresses: &[Address], networks: &Networks) -> Vec<Interface> {
     vec![Interface::new("best", ips.into_iter().map(Into::into))]
 }
 
-/// Binds an endpoint of a node, and cancels netwatch's subscription to changes. netwatch then reads the machine's
-/// interfaces again only when it is notified.
+/// Binds a node's endpoint, and starts a task that cancels netwatch's subscription to the kernel's route changes. After that,
+/// netwatch reads the machine's interfaces again only when Aspen notifies it.
 pub(crate) fn bind(builder: Builder) -> BoxFuture<'static, Result<Endpoint, BindError>> {
     Box::pin(async move {
         let endpoint = builder.bind().await?;

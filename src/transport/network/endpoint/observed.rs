@@ -1,9 +1,10 @@
-//! The addresses under which members see this endpoint. Behind NAT these are addresses of the router, which the node cannot
-//! discover by itself.
+//! Tracks the addresses from which other members see this endpoint's packets arrive. Behind NAT these are the router's
+//! addresses, which the node cannot discover by itself.
 //!
-//! iroh offers them to its peers as candidates for hole punching.
+//! iroh offers these addresses to its peers as candidates for hole punching.
 //!
 //! # Invariants
+//!
 //! - Only the latest address that each member has reported is kept.
 //! - At most `OBSERVED_MAX_COUNT` addresses are advertised. The choice does not depend on the order of the reports, so a
 //!   repeated report changes nothing.
@@ -22,24 +23,25 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::network::interfaces;
 use crate::wire::messages::PEER_ADDRESSES_MAX_COUNT;
 
-/// The most observed addresses that are advertised. An ordinary NAT needs one for each uplink. A symmetric NAT shows
-/// each member a different address, which no other member can use.
+/// The most NAT addresses that this node advertises. An ordinary NAT has one for each uplink. A symmetric NAT shows each member
+/// a different address, which no other member can use, so advertising more would not help.
 const OBSERVED_MAX_COUNT: usize = 4;
 
-/// The most addresses of this machine's own interfaces that are remembered from members' reports. This many always fit into the
-/// node's announced addresses, together with the addresses of NAT routers.
+/// The most addresses in `Seen::local`: this machine's own addresses that members have reported. With this limit, they always
+/// fit into the node's announced addresses, together with the NAT addresses.
 const LOCAL_MAX_COUNT: usize = PEER_ADDRESSES_MAX_COUNT - OBSERVED_MAX_COUNT;
 
-/// The addresses under which members see this endpoint.
+/// The source addresses that members see on this endpoint's packets, split into NAT addresses and this machine's own.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Seen {
-    /// The addresses of NAT routers, which are advertised.
+    /// The reported addresses that belong to NAT routers. This node advertises them to its peers.
     pub(super) external: BTreeSet<SocketAddr>,
-    /// The addresses of this machine, the most recently reported first. The machine may have lost some since.
+    /// The reported addresses that belong to this machine, the most recently reported first. The machine may no longer have some
+    /// of them.
     pub(super) local: Vec<SocketAddr>,
 }
 
-/// The addresses of this endpoint that members have reported.
+/// Collects the addresses at which members report seeing this endpoint, and has iroh advertise those that belong to a NAT router.
 #[derive(Debug)]
 pub(crate) struct ObservedAddresses {
     endpoint: Endpoint,
@@ -55,7 +57,7 @@ impl ObservedAddresses {
         Self { endpoint, reports: Mutex::default(), seen, _advertising }
     }
 
-    /// The advertised addresses. There are none without NAT.
+    /// Returns the NAT routers' addresses that this node advertises. The set is empty if the node is not behind NAT.
     pub(crate) fn get(&self) -> BTreeSet<SocketAddr> {
         self.seen.borrow().external.clone()
     }
@@ -64,8 +66,10 @@ impl ObservedAddresses {
         self.seen.subscribe()
     }
 
-    /// Records that the member `by` sees this endpoint at `addr`. If no member has reported that address before, also drops the
-    /// earlier reports of members for which `is_current` is false, because those members cannot update their reports.
+    /// Records that the member `by` sees this endpoint at `addr`.
+    ///
+    /// If `addr` is a NAT address that no member has reported before, the earlier reports may be outdated. The reports of
+    /// members for which `is_current` is false are then dropped, because those members cannot update them.
     pub(crate) fn note(&self, by: NodeId, addr: SocketAddr, is_current: impl Fn(NodeId) -> bool) {
         let mut reports = self.reports.lock().expect("no code panics while it holds this lock");
         let mut seen = self.seen.borrow().clone();
@@ -86,7 +90,7 @@ impl ObservedAddresses {
     }
 }
 
-/// The addresses that most members see.
+/// Returns up to `OBSERVED_MAX_COUNT` of the reported addresses, preferring those that the most members have reported.
 fn choose(reports: &BTreeMap<NodeId, SocketAddr>) -> BTreeSet<SocketAddr> {
     let mut counts: BTreeMap<SocketAddr, usize> = BTreeMap::new();
     for addr in reports.values() {

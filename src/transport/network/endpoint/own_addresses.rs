@@ -1,7 +1,8 @@
-//! Applies the changes of this machine's addresses to the endpoint, in place of iroh's own monitor.
+//! Keeps the endpoint up to date when this machine's addresses change. This module does that in place of iroh's own network monitor.
 //!
 //! # Invariants
-//! Adding or removing an address that is neither announced nor in use has no effect on any connection.
+//!
+//! An address that is neither announced nor in use can be added or removed without affecting any connection.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -24,10 +25,11 @@ use crate::wire::messages::DIAL_AGAIN;
 /// Pause between two checks of which connections lack a direct path. A longer pause keeps such a connection on a relay for longer.
 const CHECK_INTERVAL_MS: u64 = 1_000;
 
-/// The shortest pause between two updates, which limits the work that a flood of connections causes.
+/// The shortest pause between two updates of the endpoint's addresses. Each new connection triggers an update, so the pause
+/// limits the work that a flood of connections causes.
 const PAUSE_MS: u64 = 50;
 
-/// Returns the announced addresses, and the task that keeps them current.
+/// Starts a task that keeps this node's announced addresses up to date. Returns a receiver of those addresses, and the task's handle.
 pub(super) async fn start(
     endpoint: Endpoint,
     networks: Networks,
@@ -109,7 +111,8 @@ impl OwnAddresses {
         }
     }
 
-    /// The addresses whose change can affect a path.
+    /// Returns those of `addresses` whose appearance or removal can affect a network path. It leaves out private addresses of
+    /// containers and of machine-internal networks, unless they are announced.
     fn relevant<'a>(&self, addresses: &'a [Address]) -> Vec<&'a Address> {
         let announced = self.announced.borrow();
         let is_relevant = |own: &&Address| {
@@ -121,8 +124,8 @@ impl OwnAddresses {
         addresses.iter().filter(is_relevant).collect()
     }
 
-    /// Closes the dialed connections whose local address is gone. QUIC would keep sending from that address
-    /// until the path times out.
+    /// Closes each connection that this node has dialed from a local address that the machine no longer has. Otherwise QUIC
+    /// would keep sending from that address until the path times out.
     fn leave_lost_addresses(&self) {
         for connection in self.connections.open() {
             let is_lost = local_ip(&connection).is_some_and(|ip| !ip.is_loopback() && !interfaces::has(ip));
@@ -153,8 +156,8 @@ impl OwnAddresses {
     }
 
     async fn filter(&mut self, rules: &Rules) {
-        // At each network change that it notices, iroh may replace its sockets with new ones that have no filter. So a change in
-        // its count of them also requires new filters.
+        // At each network change, iroh may replace its sockets with new ones that have no filter. So install the filters again
+        // if iroh's count of network changes has grown, as well as if the rules have changed.
         let wanted = (rules.clone(), self.endpoint.metrics().socket.actor_link_change.get());
         if self.networks == Networks::default() || self.filtered == wanted {
             return;

@@ -1,7 +1,7 @@
-//! Makes the kernel drop the datagrams that reach the endpoint over a network that is not permitted.
+//! Attaches a socket filter, with which the kernel drops incoming datagrams from networks that `iroh_allow` and `iroh_deny` do
+//! not permit.
 //!
-//! QUIC uses a path only after a reply has arrived over it, so the filter blocks the path regardless of the
-//! other node's settings.
+//! QUIC uses a path only after a reply has arrived over it, so the filter blocks the path regardless of the other node's settings.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -17,7 +17,7 @@ use crate::network::open_sockets;
 const DROP: u32 = 0;
 const KEEP: u32 = u32::MAX;
 
-/// Replaces the filter of this process's UDP socket at an address.
+/// Attaches a packet filter that enforces `rules` to this process's UDP socket at the address `bound`. It replaces any earlier filter.
 pub(super) fn attach(rules: &Rules, bound: SocketAddr) -> io::Result<()> {
     let mut result = Err(io::Error::other("the socket is not listed in /proc/self/fd"));
     open_sockets::for_each(|socket| {

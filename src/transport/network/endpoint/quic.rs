@@ -16,44 +16,45 @@ pub(crate) const WIRE_STREAMS_MAX_COUNT: u32 = 1_024;
 /// eight busy streams.
 const WIRE_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 
-/// The most unread bytes on one stream. That is enough to keep sending at 100 Mbit/s while a lost packet is repaired, which
-/// takes two round trips of 80 ms.
+/// The receive window of one stream, which is the most unread bytes that a peer may send on it. That is enough to keep sending
+/// at 100 Mbit/s while a lost packet is resent, which takes two round trips of 80 ms.
 ///
-/// It must stay below the size of 2,048 of the smallest packets. If every second one of those is lost, the stream has 1,024
-/// gaps, and noq closes a connection whose stream has more.
+/// The window must stay below the total size of 2,048 minimum-size packets. If every second packet in such a window were lost,
+/// the stream would have 1,024 gaps. noq, the QUIC library, closes a connection if a stream has more gaps than that.
 const WIRE_STREAM_WINDOW_BYTES: u32 = 2_000_000;
 
-/// The most paths of one connection. A connection uses only a few at a time, but noq never frees the IDs of some failed paths,
-/// so spare ones are needed (`connection/worn_out.rs`).
+/// The most QUIC paths of one connection. A connection uses only a few at a time. But noq, the QUIC library, never frees the IDs
+/// of some failed paths, so spare IDs are needed (`connection/worn_out.rs`).
 pub(crate) const PATHS_MAX_COUNT: u32 = 16;
 
-/// The number of keep-alive pings within one path timeout. That timeout starts only at the first unanswered packet. So the rarer
-/// the pings, the longer a connection takes to notice a dead path and change to another.
+/// The number of keep-alive pings that are sent within one path's idle timeout. That timeout starts only at the first unanswered
+/// packet. So with fewer pings, a connection takes longer to notice a dead path and switch to another.
 const PINGS_PER_PATH_TIMEOUT: u32 = 4;
 
-/// How much later than the dialing side the accepting side sends its keep-alive ping, so that one ping serves both. The delay
-/// covers a round trip within one network, and a timer that fires late.
+/// The accepting side sends its keep-alive ping this much later than the dialing side. The dialer's ping then arrives first, and
+/// makes the second ping unnecessary. The delay covers a round trip within one network, and a timer that fires late.
 const PING_DELAY_MS: u64 = 50;
 
-/// Time between QUIC's own pings on a connection for which `connection/keep_alive.rs` sends the keep-alives. It is the longest
-/// interval that iroh allows.
+/// The interval of QUIC's built-in pings on connections that Aspen keeps alive itself, in `connection/keep_alive.rs`. It is the
+/// longest interval that iroh allows.
 const RARE_PING_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The buffer for received datagrams. It is small, because the only datagrams are pings, which nothing reads.
 const DATAGRAM_BUFFER_BYTES: usize = 256;
 
-/// The most streams that a caller may open before it is admitted. One stream carries its hello or its ticket. A second one is
-/// allowed so that the node can detect a caller that did not wait for the answer.
+/// The most streams that a caller may open before it is admitted. One stream carries its hello or its ticket. A second is
+/// allowed so that the node can detect a caller that opens another stream without waiting for the answer.
 pub(crate) const WIRE_UNKNOWN_STREAMS_MAX_COUNT: u32 = 2;
 
-/// Unread bytes that a caller may have sent before it is admitted. Its hello has a few hundred.
+/// The receive window of a connection whose caller is not admitted yet. Such a caller needs to send only its hello, which has a
+/// few hundred bytes.
 pub(crate) const WIRE_UNKNOWN_WINDOW_BYTES: u32 = 64 * 1024;
 
 pub(crate) fn quic(timeouts: &LinkTimeouts) -> QuicTransportConfig {
     dialing(timeouts).build()
 }
 
-/// QUIC's settings for a connection to a peer that the dialer opens and keeps.
+/// QUIC's settings for the long-lived outgoing connections that `Dialer` opens to other nodes.
 pub(crate) fn quic_to_peer(timeouts: &LinkTimeouts, relay: &Relay) -> QuicTransportConfig {
     let interval = RARE_PING_INTERVAL.saturating_sub(ping_delay(relay));
     with_rare_pings(dialing(timeouts), relay, interval, timeouts.idle).build()
@@ -83,8 +84,9 @@ fn accepting(timeouts: &LinkTimeouts, relay: &Relay) -> QuicTransportConfigBuild
         .receive_window(VarInt::from_u32(WIRE_UNKNOWN_WINDOW_BYTES))
 }
 
-/// Makes QUIC's own pings rare if the node has no relay. A connection then has no other path to change to.
-/// `connection/keep_alive.rs` detects dead connections instead, and QUIC's timers are only a fallback.
+/// Lengthens QUIC's ping interval and idle timeouts if the node has no relay. Frequent pings serve to switch from a dead path to
+/// another, but without a relay there is no other path. `connection/keep_alive.rs` detects dead connections instead, and QUIC's
+/// timers are only a fallback.
 fn with_rare_pings(
     builder: QuicTransportConfigBuilder,
     relay: &Relay,
@@ -126,9 +128,9 @@ pub(crate) fn quic_builder(timeouts: &LinkTimeouts) -> QuicTransportConfigBuilde
         .max_concurrent_uni_streams(VarInt::from_u32(0))
 }
 
-/// How much later than the dialing side the accepting side sends its keep-alive ping. The dialer's ping and its acknowledgement
-/// show both sides that the path works, so a second ping is needless. Without the delay, two nodes on one network would ping at
-/// the same moment.
+/// Returns how much later than the dialing side the accepting side sends its keep-alive ping. The dialer's ping and its
+/// acknowledgement show both sides that the path works, so the delayed ping is normally never sent. Without the delay, two nodes
+/// on one network would both ping at the same moment.
 fn ping_delay(relay: &Relay) -> Duration {
     match relay {
         Relay::Disabled => Duration::from_millis(PING_DELAY_MS),

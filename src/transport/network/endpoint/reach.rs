@@ -19,7 +19,7 @@ use crate::network::outbound::Outbound;
 /// Which relays the endpoint uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Relay {
-    /// No relay. The node connects only to its peers.
+    /// No relay. The node connects to its peers only directly, and contacts no other server.
     Disabled,
     /// The public relays and the address lookup of n0, the company that makes iroh.
     N0,
@@ -28,7 +28,7 @@ pub enum Relay {
 }
 
 impl Relay {
-    /// Prepares the resolver, the CAs and the proxy with which these relays are reached.
+    /// Sets up the DNS resolver, the trusted CAs and the proxy that are used to connect to these relays.
     pub(crate) async fn outbound(&self) -> std::io::Result<Outbound> {
         match self {
             Self::Disabled => Ok(Outbound::without_relays()),
@@ -37,7 +37,7 @@ impl Relay {
     }
 }
 
-/// Text that names no relay.
+/// The error for a relay setting that is not `disabled`, `n0` or an HTTP(S) URL.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("'{0}' is not 'disabled', 'n0' or the http(s) URL of a relay")]
 pub struct ParseRelayError(String);

@@ -7,7 +7,8 @@ use subtle::ConstantTimeEq;
 
 use crate::ticket::join::JoinTicket;
 
-/// The prefix of the hashed bytes, which separates this hash from all others. It must stay stable.
+/// The prefix of the bytes that are hashed into a relay pass, so that a pass differs from every hash made for another purpose.
+/// It must stay stable.
 const DOMAIN: &[u8] = b"aspen relay pass 1";
 
 /// Proves that the owner of a key holds a join ticket. It may cross the network unencrypted, because it is
@@ -31,7 +32,7 @@ impl RelayPass {
         &self.0
     }
 
-    /// Whether `shown` is the pass of this key for one of these tickets.
+    /// Whether `shown`, the pass that a caller presented, is valid for the caller's `key` and any one of `tickets`.
     pub(crate) fn is_good(shown: &str, key: &PublicKey, tickets: &[SecretHash]) -> bool {
         tickets.iter().any(|hash| bool::from(Self::new(hash, key).0.as_bytes().ct_eq(shown.as_bytes())))
     }

@@ -1,7 +1,8 @@
-//! Distinguishes a machine's own addresses from those of its containers, and from those that move between
+//! Classifies a machine's addresses as its own, as internal to it, as belonging to its containers, or as able to move between
 //! machines.
 //!
-//! An address in doubt counts as the machine's own, because a missing address does more harm than a useless one.
+//! A doubtful address counts as the machine's own, because failing to announce a reachable address does more harm than
+//! announcing a useless one.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -19,15 +20,16 @@ const CONTAINER_PREFIXES: [&str; 15] = [
     "ovn-k8s-", "podman", "tunl0", "virbr", "weave",
 ];
 
-/// What an address is used for. An address of an earlier variant is more likely to reach this machine from outside.
+/// The class of one of this machine's addresses. The variants are ordered by how likely such an address is to be reachable from
+/// outside, most likely first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
     Own,
     /// The address's network seems to exist only within this machine.
     Internal,
-    /// It may go away or move to another machine: a virtual IP, or a temporary IPv6 address.
+    /// The address may go away or move to another machine. It is a virtual IP, or a temporary IPv6 address.
     Floating,
-    /// A container runtime has created its interface.
+    /// The address is on an interface that a container runtime has created.
     Container,
 }
 
@@ -39,8 +41,8 @@ pub(super) fn classify(links: &BTreeMap<u32, Link>, defaults: &[Option<IpAddr>])
     for port in links.values() {
         let leads_to_guest = matches!(port.driver, Some(InfoKind::Veth | InfoKind::Tun | InfoKind::Dummy));
         if let Some(bridge) = port.controller {
-            // A veth usually leads to a guest. But if this node runs in a container, its uplink is a veth too, with a name such
-            // as `eth0`.
+            // A veth usually leads to a container or VM on this machine. But if this node itself runs in a container, its uplink
+            // is a veth too, with a name such as `eth0`.
             *has_uplink.entry(bridge).or_default() |= !leads_to_guest || port.name.starts_with("eth");
         }
     }

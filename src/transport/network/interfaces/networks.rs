@@ -1,7 +1,8 @@
 //! The networks and interfaces that an operator allows or denies for direct paths.
 //!
 //! # Invariants
-//! A path is permitted if its local address is allowed, and neither of its addresses is denied.
+//!
+//! A path is permitted if its local address is allowed, and neither its local nor its remote address is denied.
 
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
@@ -22,7 +23,7 @@ pub enum Network {
     Interface(String),
 }
 
-/// Text that names no network.
+/// The error for an entry of `iroh_allow` or `iroh_deny` that is neither an IP network nor an interface name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a network such as 10.0.0.0/8, or an interface such as eth0 or wg*")]
 pub struct ParseNetworkError(String);
@@ -67,7 +68,7 @@ impl Network {
 pub struct Networks {
     /// If this list is not empty, the node uses only those of its addresses that are in these networks.
     pub allow: Vec<Network>,
-    /// The node uses none of these, even if they are allowed.
+    /// The node uses no direct path whose local or remote address is in these networks, even if `allow` permits it.
     pub deny: Vec<Network>,
 }
 

@@ -9,10 +9,12 @@ use crate::network::cause::Cause;
 /// Time for which a recorded failure is still reported. iroh retries an unreachable relay at least twice in this time.
 const FAILURE_KEPT_MS: u64 = 60_000;
 
-/// Results that are kept: a few for each relay and each member. The oldest is dropped first.
+/// The most results that are kept, which is enough for a few steps of each relay and each member. Beyond that, the oldest result
+/// is dropped.
 const RESULTS_MAX_COUNT: usize = 256;
 
-/// Time after which a step that is still in progress is noted as failed, so that a dial's timeout can be explained.
+/// A connection step that is still in progress after this time is recorded as failed. So a cause is already known when the dial
+/// times out.
 pub(super) const STALLED_AFTER_MS: u64 = 2_000;
 
 const _: () = assert!(STALLED_AFTER_MS < crate::WIRE_CONNECT_TIMEOUT_MS);
@@ -37,7 +39,7 @@ type Results = BTreeMap<(String, Step), (Instant, Option<Cause>)>;
 pub(crate) struct Failures(Arc<Mutex<Results>>);
 
 impl Failures {
-    /// Replaces the result of a step. `None` is a success.
+    /// Records the result of a connection step for `host`, replacing the previous one. A `cause` of `None` means success.
     pub(crate) fn note(&self, host: &str, step: Step, cause: Option<Cause>) {
         let mut results = self.lock();
         results.insert((bare(host).to_owned(), step), (Instant::now(), cause));
@@ -47,8 +49,8 @@ impl Failures {
         }
     }
 
-    /// Records a step as failed while it is still in progress. If the last attempt failed, its cause is kept,
-    /// because that is more specific.
+    /// Records a step as failed because it is taking too long. If the step's previous attempt failed, that attempt's cause is
+    /// kept instead of `cause`, because it is more specific.
     pub(super) fn note_stalled(&self, host: &str, step: Step, cause: Cause) {
         let last = self.lock().get(&(bare(host).to_owned(), step)).and_then(|(_, last)| last.clone());
         self.note(host, step, last.or(Some(cause)));
@@ -62,8 +64,8 @@ impl Failures {
         self.select(|_| true)
     }
 
-    /// Returns why the last connection to a port bypassed the proxy. This result does not expire, because the
-    /// connection stays open.
+    /// Returns why the last connection to `host` and `port` bypassed the proxy, or `None` if it did not. Unlike other results,
+    /// this one does not expire, because the connection stays open.
     pub(crate) fn bypass(&self, host: &str, port: u16) -> Option<Cause> {
         self.lock().get(&(bare(host).to_owned(), Step::Bypass { port }))?.1.clone()
     }

@@ -1,11 +1,13 @@
-//! A proxy on loopback, which iroh gets in place of the real one.
+//! The gateway: a local HTTP proxy on loopback, which iroh is given in place of the operator's proxy.
 //!
-//! iroh uses one proxy for all relays and for its whole lifetime. It supports neither `NO_PROXY` nor a fallback to a
-//! direct connection, and it logs the proxy's credentials. The gateway lets [`Upstream`] open each connection instead.
+//! iroh uses one proxy for all relays and for its whole lifetime. It supports neither `NO_PROXY` nor a fallback to a direct
+//! connection, and it logs the proxy's credentials. The gateway avoids these problems by letting [`Upstream`] open each
+//! connection to a relay.
 //!
 //! # Invariants
-//! It serves only callers with its random password, so other users of the machine cannot borrow the real credentials. The
-//! node's log drops the lines in which iroh prints that password.
+//!
+//! The gateway serves only callers that know its random password, so other users of the machine cannot use the real proxy's
+//! credentials through it. The node's log drops the lines in which iroh prints that password.
 
 use std::io;
 use std::net::Ipv4Addr;

@@ -1,6 +1,6 @@
-//! Resolves the names of relays and proxies with the system's resolver, and keeps no cache.
+//! Resolves the host names of relays and proxies with the operating system's resolver, and keeps no cache.
 //!
-//! iroh's own resolver falls back to public DNS servers, and misses changes of the hosts file.
+//! iroh's own resolver is not used, because it falls back to public DNS servers and misses changes of the hosts file.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -48,7 +48,8 @@ impl SystemResolver {
         result
     }
 
-    /// Like [`Self::lookup`], and notes the result.
+    /// Like [`Self::lookup`], but also records the outcome in `failures`, so that an unreachable relay can be explained. A
+    /// stalled lookup, or addresses that this machine has no route to, are recorded as failures.
     pub(super) async fn lookup_relay(&self, host: &str) -> Result<Vec<IpAddr>, String> {
         let mut lookup = std::pin::pin!(self.lookup(host));
         let result = match timeout(Duration::from_millis(STALLED_AFTER_MS), &mut lookup).await {
@@ -106,8 +107,8 @@ impl Resolver for SystemResolver {
         self.select(host, |ip| if let IpAddr::V6(ip) = ip { Some(ip) } else { None })
     }
 
-    /// Looks up TXT records, which `getaddrinfo` does not return. Only the lookup of node addresses through n0's service (`n0`)
-    /// needs them.
+    /// Looks up TXT records with iroh's resolver and the system's DNS servers, because `getaddrinfo` does not return such
+    /// records. They are needed only with the relay setting `n0`, to look up nodes' addresses in n0's public service.
     fn lookup_txt(&self, host: String) -> BoxFuture<'static, Result<BoxIter<TxtRecordData>, DnsError>> {
         Box::pin(async move {
             let resolver = DnsResolver::builder().with_system_defaults().disable_fallback().build();

@@ -1,4 +1,5 @@
-//! Verifies certificates against the system's CAs and the public ones that are built in, and notes each result.
+//! Verifies TLS certificates against the system's CAs and the built-in public CAs. Records each result, so that a failed
+//! connection can be explained.
 
 use std::io;
 use std::sync::{Arc, OnceLock};

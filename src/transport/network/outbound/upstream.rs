@@ -1,4 +1,4 @@
-//! Opens a connection to a relay through the proxy, or directly if the proxy fails. The caller limits the time.
+//! Opens a connection to a relay through the proxy, or directly if the proxy fails. The caller must set a timeout.
 
 use std::io;
 use std::sync::{Arc, Once};
@@ -19,7 +19,8 @@ use super::resolver::SystemResolver;
 use super::trust::SystemTrust;
 use crate::network::cause::Cause;
 
-/// Time for which only the proxy is tried. An unresponsive one delays each connection by this much.
+/// How long only the proxy is tried, before a direct connection is attempted too. So an unresponsive proxy delays each
+/// connection by this much.
 const PROXY_HEAD_START_MS: u64 = 1_000;
 
 const _: () = assert!(PROXY_HEAD_START_MS < STALLED_AFTER_MS);
@@ -29,8 +30,8 @@ pub(super) struct Upstream {
     proxy: Proxy,
     resolver: SystemResolver,
     failures: Failures,
-    /// The TLS settings for an `https` proxy. A bad certificate there is reported as a failure of the proxy,
-    /// and not of a relay.
+    /// The TLS settings for an `https` proxy. They use a separate verifier, so that the proxy's bad certificate is reported as a
+    /// failure of the proxy, and not of a relay.
     tls: Arc<ClientConfig>,
     warning: Once,
 }

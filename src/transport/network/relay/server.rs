@@ -1,15 +1,19 @@
-//! The relay that a node serves, for its own cluster.
+//! The relay that a node serves for its own cluster.
 //!
-//! It speaks plain HTTP. A caller must prove that it owns its key, and must be one that this node would talk to. Those
-//! are members, declared peers, clients, nodes that have joined with a ticket and are not members yet, nodes that prove
-//! that they hold a valid ticket, and machines that may apply for a node ID.
+//! It speaks plain HTTP. A caller must prove that it owns its key, and must be one of these:
+//!
+//! - a member, a peer that an operator has declared, or a known client
+//! - a node that has joined with a ticket, and is not a member yet
+//! - a node that proves that it holds a valid ticket
+//! - a machine that may apply for a node ID
 //!
 //! # Invariants
-//! - Admitted callers have at most `RELAY_CLIENTS_MAX_COUNT` connections, and a further one is refused with that
-//!   reason. Connections that are not admitted yet have their own limit (`relay_listener.rs`), so unauthenticated
+//!
+//! - Admitted callers have at most `RELAY_CLIENTS_MAX_COUNT` connections in total. A further caller is refused, and is told that
+//!   the limit is reached. Connections that are not admitted yet have their own limit (`relay_listener.rs`), so unauthenticated
 //!   callers cannot use up these slots.
-//! - A key that is no longer admitted opens no new connection, and loses its open ones after `RELAY_GRACE_MS`, within
-//!   two checks.
+//! - A key that is no longer admitted cannot open a new connection. Its open connections are closed after `RELAY_GRACE_MS`,
+//!   within two of the periodic checks.
 //! - Datagrams that a connection does not read are dropped. To its users, a relay is a network that may lose datagrams.
 
 use std::collections::HashMap;
@@ -37,8 +41,8 @@ use crate::ticket::node::public_key;
 /// but a change of the clients or tickets is noticed only by this periodic check.
 const RELAY_CHECK_INTERVAL_MS: u64 = 10_000;
 
-/// Time for which a revoked client or a removed member keeps its connection to the relay. The relay may be the only path on
-/// which it can learn that the members now refuse it. If such a refusal is lost, this leaves time to ask again.
+/// How long a revoked client or a removed member keeps its connection to the relay. The relay may be its only way to reach the
+/// members, and so to learn that they now refuse it. The time is long enough for a second attempt if the first refusal is lost.
 const RELAY_GRACE_MS: u64 = 8_000;
 
 const _: () = assert!(RELAY_GRACE_MS < RELAY_CHECK_INTERVAL_MS);
@@ -50,9 +54,9 @@ const FULL: &str = "this relay has reached its connection limit";
 pub struct RelayServer {
     /// The endpoint, which knows the admitted keys.
     pub endpoint: Arc<NodeEndpoint>,
-    /// The state, which has the tickets and the joining nodes. It is `None` on a node whose data is corrupt.
+    /// Reads the replicated state, to look up join tickets and joining nodes. It is `None` on a node whose data is corrupt.
     pub reader: Option<StateReader>,
-    /// Where it listens.
+    /// The socket on which the relay accepts connections.
     pub listener: TcpListener,
 }
 
@@ -143,7 +147,7 @@ impl RelayAccess {
         true
     }
 
-    /// Whether a client is admitted. It is checked when the client connects, and repeatedly afterwards.
+    /// Whether a caller may use the relay. This is checked when the caller connects, and repeatedly afterwards.
     fn admits(&self, client: &RelayClient) -> bool {
         let Self { endpoint, reader, .. } = self;
         let key = public_key(&client.id);
@@ -160,8 +164,8 @@ impl RelayAccess {
                     .flatten()
                     .is_some_and(|it| returns_to_vote(&it, reader.clock().now_ms()).is_some())
         };
-        // Only nodes that are still joining count here. Members are in the address book, and a removed member must not
-        // be admitted by a record that remains in the state.
+        // Accept only nodes that are still joining. Members were already accepted above, through the address book. A removed
+        // member's record may remain in the state, and must not admit it.
         let is_on_its_way = || {
             let nodes = reader.admitted();
             nodes.is_ok_and(|nodes| nodes.iter().any(|(_, node)| node.public_key == key && !node.is_member))
@@ -174,7 +178,8 @@ impl RelayAccess {
         client.shown.as_ref().is_some_and(holds_ticket) || is_on_its_way() || may_apply()
     }
 
-    /// Disconnects the clients that are no longer admitted. It never returns.
+    /// Runs forever, and disconnects each client that has not been admitted for `RELAY_GRACE_MS`. It checks the clients
+    /// periodically, and after each change of the address book.
     async fn keep_watch(&self, service: &RelayService) {
         let mut changes = self.endpoint.book().changes();
         let mut ticks = tokio::time::interval(Duration::from_millis(RELAY_CHECK_INTERVAL_MS));

@@ -1,8 +1,9 @@
-//! The connection to one relay, which is opened again whenever it fails.
+//! The connection to one relay server. It reconnects whenever it fails.
 //!
 //! # Invariants
-//! One warning is logged for each outage that lasts `WARN_AFTER_MS`, and one line when it is over. A refusal of the key
-//! gets a warning of its own.
+//!
+//! An outage that lasts `WARN_AFTER_MS` logs one warning, and one more line when it ends. A separate warning is logged if the
+//! relay refuses this machine's key.
 
 use std::io::ErrorKind;
 use std::net::UdpSocket;
@@ -24,28 +25,29 @@ use crate::network::relay_listener::NOT_ADMITTED;
 /// The most messages that may be queued for the connection to the relay. iroh's own queues hold about as many.
 const QUEUE_MAX_COUNT: usize = 256;
 
-/// Messages that are written between two flushes.
+/// The most messages that are written to the relay between two flushes.
 const BATCH_MAX_COUNT: usize = 32;
 
 /// Pause between two pings.
 const PING_INTERVAL_MS: u64 = 2_000;
 
-/// Timeout for connecting to the relay, and for receiving the next message on an open connection. The multiplexer moves traffic
-/// to another relay long before this expires.
+/// Timeout for connecting to the relay, and for receiving the next message on an open connection. Traffic does not wait this
+/// long for a dead relay: the relay multiplexer switches to another relay much sooner.
 const RESPONSE_TIMEOUT_MS: u64 = 8_000;
 
-/// First pause before a new attempt. It doubles with each failure.
+/// Initial pause before reconnecting to the relay. The pause doubles with each failure.
 const RETRY_MIN_MS: u64 = 50;
 
-/// Longest pause before a new attempt.
+/// Longest pause before reconnecting to the relay.
 const RETRY_MAX_MS: u64 = 2_000;
 
-/// Time without a connection to the relay after which a warning is logged. A restart of the node that serves the relay takes less.
+/// How long the relay must be unreachable before a warning is logged. Restarting the node that hosts the relay takes less time,
+/// so a restart causes no warning.
 const WARN_AFTER_MS: u64 = 10_000;
 
 const _: () = assert!(3 * PING_INTERVAL_MS < RESPONSE_TIMEOUT_MS);
 
-/// A relay that is in use. Dropping it closes the connection.
+/// A handle to the background task that keeps one relay connected. Dropping the handle closes the connection.
 pub(super) struct Link {
     queue: mpsc::Sender<ClientToRelayMsg>,
     is_refused: Arc<AtomicBool>,
@@ -53,7 +55,8 @@ pub(super) struct Link {
 }
 
 impl Link {
-    /// Starts to connect. `deliver` gets the datagrams of peers.
+    /// Spawns a task that connects to the relay at `url`, and reconnects after each failure. The task calls `deliver` with the
+    /// datagrams that arrive from peers.
     pub(super) fn open(
         url: RelayUrl,
         client: ClientBuilder,
@@ -71,7 +74,7 @@ impl Link {
         Self { queue, is_refused, _running: AbortOnDropHandle::new(tokio::spawn(task.run(client))) }
     }
 
-    /// Whether the relay answered the last attempt by saying that it does not admit the key.
+    /// Whether the last connection attempt failed because the relay does not admit this machine's key.
     pub(super) fn is_refused(&self) -> bool {
         self.is_refused.load(Ordering::Relaxed)
     }
@@ -145,7 +148,7 @@ impl LinkTask {
         }
     }
 
-    /// Carries datagrams in both directions, and returns why that ended.
+    /// Sends and receives datagrams over the relay connection until it fails. Returns the reason for the failure.
     async fn carry(&mut self, client: Client) -> String {
         let (stream, sink) = client.split();
         let local = stream.local_addr();
@@ -188,8 +191,8 @@ async fn read(mut stream: ClientStream, queue: &mpsc::Sender<ClientToRelayMsg>, 
     }
 }
 
-/// Writes the queued messages and the pings. It needs no timeout: if a write blocks, the pings stop, and [`read`] times
-/// out.
+/// Writes the queued messages and periodic pings to the relay, and returns the error if a write fails. No timeout is needed
+/// here: a blocked write stops the pings, so the relay's replies stop and [`read`] times out.
 async fn write(mut sink: ClientSink, queued: &mut mpsc::Receiver<ClientToRelayMsg>) -> String {
     let mut pings = tokio::time::interval(Duration::from_millis(PING_INTERVAL_MS));
     pings.set_missed_tick_behavior(MissedTickBehavior::Delay);

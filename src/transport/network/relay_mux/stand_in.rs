@@ -28,17 +28,18 @@ use iroh_relay::server::streams::RelayedStream;
 use iroh_relay::server::{Metrics, OnDisconnectGuard, RelayService};
 use tokio::sync::mpsc;
 
-/// Frames of one peer that wait for the loopback relay.
+/// The most frames from one peer that may be queued for the loopback relay.
 const QUEUE_MAX_COUNT: usize = 256;
 
-/// The key and the ECN byte.
+/// Size of a datagram frame's header after the type byte: the key and the ECN byte.
 const HEADER_BYTES: usize = EndpointId::LENGTH + 1;
 
-/// A registered stand-in. Dropping it disconnects it.
+/// An in-process client of the loopback relay that represents one remote peer. Dropping it disconnects it from that relay.
 pub(super) struct StandIn(mpsc::Sender<Bytes>);
 
 impl StandIn {
-    /// Registers a stand-in for a peer. `send` gets the datagrams that iroh addresses to the peer.
+    /// Registers an in-process client with the loopback relay `service`, under the key of `peer`. `send` is called with the
+    /// datagrams that iroh addresses to that peer.
     pub(super) fn register(
         service: &RelayService,
         metrics: Arc<Metrics>,
@@ -61,7 +62,7 @@ impl StandIn {
         }
     }
 
-    /// Whether the loopback relay has disconnected it.
+    /// Whether the loopback relay has disconnected this stand-in.
     pub(super) fn has_ended(&self) -> bool {
         self.0.is_closed()
     }
@@ -82,7 +83,8 @@ fn encode(to: EndpointId, Datagrams { segment_size, contents, .. }: &Datagrams) 
     frame.into()
 }
 
-/// Returns `None` for a frame without datagrams.
+/// Extracts the datagrams from a frame that the loopback relay has sent. Returns `None` for any other kind of frame, or a
+/// truncated one.
 fn decode(mut frame: Bytes) -> Option<Datagrams> {
     let kind = frame.try_get_u8().ok()?;
     let is_batch = kind == FrameType::RelayToClientDatagramBatch as u8;
@@ -94,7 +96,8 @@ fn decode(mut frame: Bytes) -> Option<Datagrams> {
     Some(Datagrams { ecn: None, segment_size, contents: frame })
 }
 
-/// The stream of frames that the loopback relay uses in place of a WebSocket to the stand-in.
+/// The in-memory channel over which the loopback relay exchanges frames with a stand-in. It replaces the WebSocket that a real
+/// relay client would use.
 struct Frames {
     queued: mpsc::Receiver<Bytes>,
     queue: mpsc::WeakSender<Bytes>,

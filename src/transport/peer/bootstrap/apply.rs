@@ -1,9 +1,11 @@
-//! Carries a machine's application for a node ID to a member, and the leader's decision back (ADR 0056).
+//! The protocol by which a machine applies for a node ID (ADR 0056). The machine sends its application to a member, and gets the
+//! leader's decision back.
 //!
-//! The handshake proves the keys of both sides. There is no hello, because a hello states the caller's ID,
-//! which is not settled yet.
+//! The TLS handshake proves the keys of both sides. The hello message that opens other peer connections is skipped, because it
+//! states the caller's node ID, which is not decided yet.
 //!
 //! # Invariants
+//!
 //! A connection has one request of at most `JOIN_REQUEST_MAX_BYTES`, and every wait has a timeout.
 
 use std::time::Duration;
@@ -26,35 +28,36 @@ use crate::ticket::node::{endpoint_addr, public_key};
 use crate::wire::frame::{next_len, read_first_within, read_rest, write_message};
 use crate::wire::messages::{self, ALPN_APPLY, PEER_ADDRESSES_MAX_COUNT};
 
-/// Largest answer: sixteen members with their addresses and relays.
+/// Size limit of an answer to an application. The largest answer lists sixteen members with their addresses and relays.
 pub(crate) const ANSWER_MAX_BYTES: u64 = 64 * 1024;
 
-/// What a machine asks. Variants are only added at the end.
+/// A request from a machine that is applying for a node ID. Add new variants only at the end.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Ask {
-    /// Asks for the callee's cluster.
+    /// Asks which cluster the callee belongs to.
     Cluster,
-    /// Applies to that cluster.
+    /// Applies for a node ID in the callee's cluster.
     Apply(Box<ApplyRequest>),
 }
 
 /// An application for a node ID, with the secrets of the machine that applies.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ApplyRequest {
-    /// The cluster that it is meant for.
+    /// The cluster that the machine is applying to.
     pub cluster_id: ClusterId,
-    /// The application.
+    /// The machine's request for a new node ID.
     pub application: Application,
-    /// See [`ApplyCall::own_secret`].
+    /// A random secret that the machine has generated, and may later use as its join ticket. See [`ApplyCall::own_secret`].
     pub own_secret: JoinSecret,
-    /// The secret of a join ticket.
+    /// The secret of the machine's join ticket, if it has one.
     pub ticket: Option<JoinSecret>,
-    /// See [`ApplyCall::position`].
+    /// How far the machine's log reaches, with a hash of the log up to there. See [`ApplyCall::position`].
     #[serde(deserialize_with = "messages::or_empty")]
     pub position: Option<Position>,
 }
 
-/// Asks one node. Returns `None` if it does not answer, or runs a release without this protocol.
+/// Sends `request` to `node` on a new connection, and returns the answer. Returns `None` if the node does not answer, or if its
+/// release lacks this protocol.
 pub fn ask<'a>(endpoint: &'a NodeEndpoint, node: &NodeInfo, request: Ask) -> BoxFuture<'a, Option<Answer>> {
     // A node behind NAT may be listed with neither an address nor a relay. So if `node` has no relay, try to reach it through
     // this node's relay.
@@ -76,7 +79,8 @@ pub fn ask<'a>(endpoint: &'a NodeEndpoint, node: &NodeInfo, request: Ask) -> Box
     })
 }
 
-/// Answers one caller, and returns whether its key is known or declared.
+/// Answers one request on `connection`, and closes the connection. Returns whether this node recognizes the caller's key. It
+/// does if the key is listed in the settings, is admitted, or belongs to a machine that the leader has removed automatically.
 pub(crate) async fn serve(endpoint: &NodeEndpoint, handlers: &Handlers, connection: &Connection) -> bool {
     let key = public_key(&connection.remote_id());
     let limit = Duration::from_millis(WIRE_CONNECT_TIMEOUT_MS);
@@ -84,7 +88,7 @@ pub(crate) async fn serve(endpoint: &NodeEndpoint, handlers: &Handlers, connecti
         && let Ok(request) = read_first_within(&mut recv, JOIN_REQUEST_MAX_BYTES).await
     {
         let answer = answer(endpoint, handlers, key, request).await.unwrap_or(Answer::NoCluster);
-        // The caller closes once it has read the answer.
+        // Wait for the caller to close the connection, which it does once it has read the answer.
         timeout(limit, async { (write_message(&mut send, &answer).await, connection.closed().await) })
             .await
             .ok();
@@ -103,8 +107,8 @@ async fn answer(
     key: PublicKey,
     request: Ask,
 ) -> Option<Answer> {
-    // Give no answer if `aspen-node recover` has replaced this node's cluster, so that a machine without data finds only the
-    // recovered cluster.
+    // If `aspen-node recover` has replaced this node's cluster, answer as if this node had no cluster. A machine without data
+    // then finds only the recovered cluster.
     if handlers.tunnels.as_ref()?.service.replica.is_replaced() {
         return None;
     }

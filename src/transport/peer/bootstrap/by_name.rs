@@ -1,10 +1,12 @@
 //! Calls between nodes that know only each other's host names and a shared secret (ADR 0052).
 //!
-//! The caller learns the key at an address (`key_scan`), connects to that key, and sends one request. Each side proves
-//! the secret with an HMAC of the connection's TLS exporter (`secret`).
+//! The caller first finds out the public key of the node at an address (`key_scan`). It then connects to that key and sends one
+//! request. Each side proves that it knows the secret by sending an HMAC of keying material exported from the TLS connection
+//! (`secret`).
 //!
 //! # Invariants
-//! - A caller that has not proved the secret gets no answer, and changes nothing.
+//!
+//! - A caller that has not proved that it knows the secret gets no answer, and changes nothing.
 //! - An answer without a valid proof is never used.
 //! - A request has at most `NAME_REQUEST_MAX_BYTES`, and every wait has a timeout.
 
@@ -29,23 +31,23 @@ pub(crate) const NAME_ANSWER_MAX_BYTES: u64 = 16 * 1024;
 
 const _: () = assert!(NAME_REQUEST_MAX_BYTES < WIRE_UNKNOWN_WINDOW_BYTES as u64);
 
-/// The code that closes a connection whose caller has not proved the secret.
+/// The QUIC close code for a caller that failed to prove that it knows the cluster secret.
 const WRONG_SECRET: u32 = 401;
 
-/// The code that closes a connection to a node without a secret.
+/// The QUIC close code by which a node reports that it has no cluster secret.
 const NO_SECRET: u32 = 404;
 
-/// A message with its sender's proof of the secret.
+/// A message, together with proof that its sender knows the cluster secret.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Proved<T> {
     pub proof: [u8; 32],
     pub message: T,
 }
 
-/// What a node asks. Variants are only added at the end.
+/// A request to a node that the caller knows only by host name. Add new variants only at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
-    /// Asks for the callee's [`Affiliation`].
+    /// Asks for the callee's [`Affiliation`]: whether it belongs to a cluster.
     Affiliation {
         /// The host name that the caller dialed, if the callee is the only node at that name. This is how a node behind NAT
         /// learns its own name.
@@ -55,18 +57,18 @@ pub enum Request {
     Admit {
         /// The caller's name.
         name: String,
-        /// The keys that members have recorded for the caller's host name. The caller's key is to replace them.
+        /// The keys that members have on record for the caller's host name. The caller asks to replace these keys with its own.
         replaces: Vec<PublicKey>,
     },
 }
 
-/// What a node answers. Variants are only added at the end.
+/// The response to a `Request`. Add new variants only at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
     /// The answer to [`Request::Affiliation`].
     Affiliation(Affiliation),
-    /// The secret of a join ticket for one node.
+    /// Grants a `Request::Admit`. Holds the secret of a join ticket that is valid for one node.
     Admitted(JoinSecret),
-    /// Why the caller gets no ticket now.
+    /// Denies a `Request::Admit` for now, with the reason why the caller gets no join ticket.
     Refused(String),
 }

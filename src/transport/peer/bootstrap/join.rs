@@ -1,11 +1,10 @@
-//! Both sides of the protocol by which a new node joins a cluster with a ticket. Any unauthenticated peer may
-//! call it.
+//! Both sides of the protocol by which a new node joins a cluster with a ticket. Any unauthenticated peer may call it.
 //!
 //! # Invariants
-//! - A caller sends one message of at most `JOIN_REQUEST_MAX_BYTES`, within `WIRE_REQUEST_READ_TIMEOUT_MS`,
-//!   and gets one answer.
-//! - At most `JOIN_RUNNING_MAX_COUNT` callers are served at a time. A further one is rejected.
-//! - Without a ticket that this cluster knows, nothing is written anywhere.
+//!
+//! - A caller sends one message of at most `JOIN_REQUEST_MAX_BYTES`, within `WIRE_REQUEST_READ_TIMEOUT_MS`, and gets one answer.
+//! - At most `JOIN_RUNNING_MAX_COUNT` callers are served at a time. Further callers are rejected.
+//! - Nothing is written anywhere unless the caller presents a ticket that this cluster knows.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,8 +41,7 @@ pub(crate) const JOIN_RUNNING_MAX_COUNT: usize = 16;
 
 const _: () = assert!(JOIN_REQUEST_MAX_BYTES < WIRE_UNKNOWN_WINDOW_BYTES as u64);
 
-/// The code that closes a connection whose caller should try again later, for example because too many are
-/// being served.
+/// The QUIC close code that asks the caller to try again later, for example because too many callers are being served.
 pub(crate) const BUSY: u32 = 503;
 
 /// The requests that a joining node may send.
@@ -58,7 +56,7 @@ pub(crate) enum JoinProtocol {
 /// A request to join a cluster with a ticket.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct JoinRequest {
-    /// The ticket's cluster.
+    /// The ID of the cluster that the join ticket is for.
     pub cluster_id: ClusterId,
     /// The ticket's secret.
     pub secret: JoinSecret,
@@ -68,8 +66,8 @@ pub struct JoinRequest {
     pub wants_vote: bool,
     /// The newest cluster version that the node's binary supports.
     pub supports: ClusterVersion,
-    /// The node's addresses, once it has an ID and can be reached. A request with addresses makes the node a
-    /// member.
+    /// The node's addresses. They are `None` while the node asks for its ID. Once it has an ID and can be reached, it sends the
+    /// request again with its addresses, and is added as a member.
     pub info: Option<NodeInfo>,
 }
 
@@ -78,14 +76,14 @@ pub struct JoinRequest {
 pub struct Welcomed {
     /// The ID that the cluster has assigned to the node.
     pub node_id: NodeId,
-    /// The members.
+    /// The cluster's members with their addresses, up to `PEER_ADDRESSES_MAX_COUNT` of them.
     pub members: Vec<Peer>,
 }
 
-/// Why a member gave no answer.
+/// Why a join request to a member got no answer.
 #[derive(derive_more::From)]
 enum NoAnswer {
-    /// The member runs release 0.1.0.
+    /// The member runs release 0.1.0, which cannot decode the request.
     Legacy,
     /// No connection was made.
     Unreached(String),
@@ -112,7 +110,7 @@ impl JoinServer {
         };
         let has_joined = match self.answer_join(connection, handlers).await {
             Ok(has_joined) => {
-                // The answer is in flight. The caller closes the connection once it has read it.
+                // Wait for the caller to close the connection, which it does once it has read the answer.
                 let limit = Duration::from_millis(WIRE_CONNECT_TIMEOUT_MS);
                 tokio::time::timeout(limit, connection.closed()).await.ok();
                 has_joined
@@ -144,8 +142,8 @@ impl JoinServer {
                     false => tracing::info!(%key, "a new node joins with a ticket, as node {node_id}"),
                     true => tracing::info!(%key, "node {node_id} was added as a learner"),
                 }
-                // The new node may connect before this node knows it as a member, and is then rejected. Do not log that
-                // rejection, because the new node will try again.
+                // The new node may connect before this node has learned that it is a member. This node then rejects the
+                // connection. Suppress the log line for that rejection, because the new node will try again.
                 self.endpoint.rejection_log.expect_call_of(key);
             }
             Err(error) => {
@@ -175,10 +173,11 @@ impl JoinServer {
     }
 }
 
-/// Presents a ticket to the members, one after the other. A node without an ID asks for one, and a node with
-/// an ID asks to be added as a member.
+/// Sends the join request to each of `members` in turn, until one accepts it or definitely refuses it. If this node has no ID
+/// yet, the request asks for one. Otherwise it asks to add this node as a member.
 ///
 /// # Errors
+///
 /// The [`JoinError`] of the last member that was asked.
 pub fn ask_to_join<'a>(
     endpoint: &'a NodeEndpoint,

@@ -26,8 +26,8 @@ pub struct StaticBootstrap {
 }
 
 impl StaticBootstrap {
-    /// Creates this node's part in the bootstrap. `founders` are the initial members. If it is `None`, this node only answers
-    /// that it takes no part in a bootstrap.
+    /// Creates this node's side of the bootstrap protocol. `founders` lists the initial members. If it is `None`, this node only
+    /// tells callers that it takes no part in a bootstrap.
     pub fn new(dialer: Dialer, founders: Option<Founders>) -> Self {
         Self { dialer, founders }
     }
@@ -73,13 +73,13 @@ impl StaticBootstrap {
             .connection(node_id, ConnectionClass::Control)
             .await
             .map_err(|error| error.to_string())?;
-        // This timeout is the long one, because the callee may write to its disk before it answers.
+        // Use the long stall timeout, because the callee may write to its disk before it answers.
         let limit: Duration = self.dialer.endpoint.timeouts.stall;
         call(Callee::Connected(&connection), limit, ask).await.map_err(|error| error.to_string())
     }
 
-    /// Closes the connections to an initial member, so that it learns the cluster's ID from the hello of the
-    /// next connection.
+    /// Closes all connections to the initial member `founder`. This forces a new connection, whose opening hello message tells
+    /// that member the ID of the new cluster.
     pub fn close_connections_to(&self, founder: &Peer) {
         self.dialer.links.close_all_of(founder.info.public_key, b"the cluster was bootstrapped");
     }
@@ -97,8 +97,9 @@ impl StaticBootstrap {
         answers::agree(&own, endpoint.metadata.clone(), caller, founding).await
     }
 
-    /// Returns an error if this node must not vote. A node without a log would grant its vote to any
-    /// candidate, even if it has lost its disk, and with it the writes that it has acknowledged.
+    /// Returns an error if this node must not vote: it has no log, and has not agreed to bootstrap this cluster. Raft would let
+    /// a node without a log vote for any candidate. That is unsafe if the node has lost its disk, including writes that it had
+    /// acknowledged.
     pub(crate) fn ensure_may_vote(&self, raft: &RaftHandle) -> Result<(), String> {
         let metadata = &self.dialer.endpoint.metadata;
         if observe::with_metrics(raft, observe::is_initialized)

@@ -1,5 +1,5 @@
-//! Serves the peer port of a node that has no node ID, or cannot use the ID that it has. It answers only callers that know its
-//! host name and the cluster secret (`by_name`), under the same rate limit as a running node.
+//! Serves the peer port while this node has no usable node ID. Only callers that know the node's host name and the cluster
+//! secret get an answer (see `by_name`). The rate limit on handshakes is the same as on a running node.
 
 use std::net::UdpSocket;
 use std::sync::Arc;
@@ -21,16 +21,18 @@ use crate::peer::connection::rate_limit::{Entry, RateLimit, source_of};
 use crate::ticket::node::public_key;
 use crate::wire::messages::{ALPN_NAME, accepted_alpns};
 
-/// Time for iroh to close the endpoint and release its socket. QUIC keeps a failed handshake for about three seconds.
+/// Timeout for iroh to close the endpoint and release its socket. Closing can take a while, because QUIC keeps a failed
+/// handshake for about three seconds.
 const RELEASE_TIMEOUT_MS: u64 = 20_000;
 
 /// Pause between two checks whether the socket is released.
 const RELEASE_CHECK_INTERVAL_MS: u64 = 10;
 
-/// The reason that is sent to members that call this machine under its old ID.
+/// The close reason that this node sends while it waits for a new node ID. Members that dial the machine under its old ID receive it.
 const WAITS: &str = "it has no intact data, and waits for a new node ID";
 
-/// Closes an endpoint, and waits until the node can bind its address again. The caller must drop all other references.
+/// Closes `endpoint`, and waits up to `RELEASE_TIMEOUT_MS` until its address can be bound again. The caller must drop all other
+/// references to the endpoint.
 pub fn release(endpoint: Arc<NodeEndpoint>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let sockets = endpoint.iroh.bound_sockets();
@@ -50,8 +52,9 @@ pub fn release(endpoint: Arc<NodeEndpoint>) -> BoxFuture<'static, ()> {
     })
 }
 
-/// Answers calls by name while `names` has a server. Closes all other connections with the reason that this node waits
-/// for an ID. Runs until it is dropped, or until iroh closes the endpoint.
+/// Serves the peer port while this node waits for a node ID. Calls by host name go to the `NameServer` in `names`, if there is
+/// one. All other connections are closed with the reason `WAITS`. Runs until this future is dropped, or until iroh closes the
+/// endpoint.
 pub fn serve(
     endpoint: Arc<NodeEndpoint>,
     names: watch::Receiver<Option<Arc<NameServer>>>,

@@ -17,7 +17,7 @@ use crate::wire::messages::RaftRpcProtocol;
 pub(crate) enum Callee<'a> {
     /// The other end of a connection.
     Connected(&'a Connection),
-    /// A node that may have to be dialed first, within the call's timeout.
+    /// A pending dial of the peer. The time that the dial takes counts against the call's timeout.
     Dialing(BoxFuture<'a, Result<Connection, LinkError>>),
 }
 
@@ -34,7 +34,8 @@ pub(crate) enum CallError {
     TimedOut(Duration),
 }
 
-/// Makes one request within `timeout`. If the request opens a stream, each later wait on that stream needs its own timeout.
+/// Connects to `callee` if needed, and runs `request`, all within `timeout`. If `request` returns a stream, the caller must put
+/// its own timeout on each later read or write.
 pub(crate) async fn call<S: irpc::Service, T, F: Future<Output = irpc::Result<T>>>(
     callee: Callee<'_>,
     timeout: Duration,
@@ -47,7 +48,8 @@ pub(crate) async fn call<S: irpc::Service, T, F: Future<Output = irpc::Result<T>
     tokio::time::timeout(timeout, called).await.unwrap_or(Err(CallError::TimedOut(timeout)))
 }
 
-/// Opens a stream with `request` within `timeout`, and returns its two directions without irpc's channels around them.
+/// Opens a stream and writes `request` to it, within `timeout`. Returns the raw QUIC send and receive streams, not wrapped in
+/// irpc's channels.
 pub(crate) async fn open_raw_stream(
     connection: &Connection,
     timeout: Duration,
@@ -61,7 +63,8 @@ pub(crate) async fn open_raw_stream(
 }
 
 impl<'a> Callee<'a> {
-    /// The future is boxed, so that it is compiled once and not into every call.
+    /// Returns the connection to the callee, after waiting for the dial if there is one. The future is boxed, so that its code
+    /// is compiled once and not inlined into every call.
     fn connect(self) -> BoxFuture<'a, Result<IrohRemoteConnection, CallError>> {
         Box::pin(async move {
             let connection = match self {

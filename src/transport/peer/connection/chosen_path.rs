@@ -1,11 +1,12 @@
-//! Checks whether the path that iroh has selected to a node still works. This distinguishes a slow dial from one that
+//! Checks whether the network path that iroh has selected to a node still works. This distinguishes a slow dial from one that
 //! cannot succeed.
 //!
-//! iroh sends the first packets of a new connection only over the selected path. It selects again only when the last
-//! connection to the node has closed, even if one of the connections works over another path.
+//! iroh sends the first packets of a new connection only over the selected path. It selects another path only after all
+//! connections to the node have closed, even if one of them works over another path.
 //!
 //! # Invariants
-//! Time is counted in checks, so a pause of this node makes no path unresponsive.
+//!
+//! Timeouts count checks instead of clock time. So if this process is suspended, no path is wrongly found unresponsive.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -17,15 +18,16 @@ use iroh::endpoint::{Connection, Side};
 
 use super::links::{Links, PeerConnection};
 
-/// The number of times that the path is checked within one timeout. The connections are pinged once half of that many checks
-/// have found no new packet.
+/// How many times the path is checked within one timeout. Once half that many consecutive checks have found no new packet, the
+/// connections are pinged.
 const CHECKS_COUNT: u32 = 6;
 
-/// The lower limit of the timeout, in round trips. It takes effect on a congested link, and equals about three of QUIC's probe
-/// timeouts.
+/// The minimum timeout for a path, as a multiple of its round-trip time. It lengthens the timeout on a congested link, and
+/// equals about three QUIC probe timeouts.
 const TIMEOUT_MIN_ROUND_TRIPS: u32 = 6;
 
-/// Returns once none of the connections has received anything over the chosen path for `timeout`.
+/// Waits until none of `connections` has received anything over iroh's selected path for `timeout`. Pings the connections after
+/// half that time. The timeout is extended if their round-trip time is long.
 pub(super) async fn unresponsive(timeout: Duration, connections: impl Fn() -> Vec<Connection>) {
     let interval = timeout / CHECKS_COUNT;
     let mut before = received(&connections());
@@ -45,7 +47,8 @@ pub(super) async fn unresponsive(timeout: Duration, connections: impl Fn() -> Ve
     }
 }
 
-/// Returns if nothing arrives over the chosen path within `timeout` from now. If anything arrives in that time, it never returns.
+/// Completes only if `connections` receive nothing over iroh's selected path within `timeout` from now. If anything arrives in
+/// that time, the future never completes.
 pub(super) async fn dead_from_the_start(timeout: Duration, connections: impl Fn() -> Vec<Connection>) {
     let before = received(&connections());
     unresponsive(timeout, &connections).await;
@@ -60,11 +63,12 @@ fn has_grown(before: &HashMap<usize, u64>, now: &HashMap<usize, u64>) -> bool {
     now.iter().any(|(id, count)| *count > before.get(id).copied().unwrap_or(0))
 }
 
-/// Whether the chosen path to the peer with this key may be outdated, although iroh still counts packets as received over it.
+/// Whether iroh's selected path to the peer with this key may be outdated, even though iroh still counts received packets on it.
 ///
 /// That happens if the peer's router gets a new address. QUIC moves the connections that this node has accepted to the new
 /// address, but iroh still lists them under the old one. The connections that this node has dialed cannot move, so they time out
-/// or fall back to the relay. This function looks for those two signs.
+/// or fall back to the relay. So this returns true if a connection has timed out, or if a dialed connection has left the
+/// selected path.
 pub(super) fn may_be_stale(links: &Links, key: PublicKey) -> bool {
     let has_left = |connection: &Connection| {
         connection.side() == Side::Client && !connection.paths().iter().any(|path| path.is_selected())
@@ -73,7 +77,7 @@ pub(super) fn may_be_stale(links: &Links, key: PublicKey) -> bool {
     has_timed_out || links.connections_of(key).iter().any(has_left)
 }
 
-/// Makes the peer acknowledge a packet, unless the connection has just closed.
+/// Sends an empty datagram, which the peer's QUIC stack must acknowledge. Does nothing if the connection has just closed.
 pub(super) fn ping(connection: &Connection) {
     connection.send_datagram(Bytes::new()).ok();
 }
@@ -86,7 +90,7 @@ pub(super) fn least_timeout(connections: &[Connection]) -> Duration {
     round_trips.max().unwrap_or_default() * TIMEOUT_MIN_ROUND_TRIPS
 }
 
-/// Datagrams that have come over the chosen path, on each connection.
+/// Returns the number of datagrams that each connection has received over iroh's selected path, keyed by the connection's `stable_id`.
 fn received(connections: &[Connection]) -> HashMap<usize, u64> {
     let of_one = |connection: &Connection| {
         let paths = connection.paths();

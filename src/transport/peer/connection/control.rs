@@ -1,9 +1,10 @@
-//! Connections of the control plane. The transport authenticates them and passes them on, but does not read from
-//! them.
+//! Connections for the control plane, which manages nodes and the cluster. The transport authenticates these connections and
+//! hands them to the control plane, but does not read from them.
 //!
 //! # Invariants
-//! - Only members get such a connection. Both their key and their hello are checked.
-//! - Their failures never count as a lost member, and close no other connection.
+//!
+//! - Only members get such a connection. Both the peer's key and its opening hello message are checked.
+//! - A failure of such a connection never marks the member as unreachable, and closes no other connection.
 
 use aspen_model::NodeId;
 use futures::future::BoxFuture;
@@ -26,7 +27,7 @@ pub enum ControlProtocol {
 }
 
 impl ControlProtocol {
-    /// The protocol with this ALPN, if it is one of the control plane.
+    /// Returns the control plane protocol that `alpn` names, or `None` for any other ALPN.
     pub fn of(alpn: &[u8]) -> Option<Self> {
         match alpn {
             ALPN_ACTOR => Some(Self::Actors),
@@ -39,19 +40,20 @@ impl ControlProtocol {
 /// An authenticated connection with a member. It is closed when this is dropped.
 #[derive(Debug)]
 pub struct ControlConnection {
-    /// The member.
+    /// The ID of the member at the other end.
     pub peer: NodeId,
     /// The connection's protocol.
     pub protocol: ControlProtocol,
-    /// The connection, after its hello.
+    /// The QUIC connection. Its opening hello exchange is already complete.
     pub connection: Connection,
 }
 
 impl ControlConnection {
-    /// Connects to a member, within the timeouts of a dial.
+    /// Opens a control plane connection to the member `peer`. The dialer's usual timeouts apply.
     ///
     /// # Errors
-    /// Why there is no connection.
+    ///
+    /// A message that says why the connection failed.
     pub fn dial(
         dialer: &Dialer,
         peer: NodeId,

@@ -1,12 +1,14 @@
-//! Connections to other nodes, one for each purpose, dialed when needed and again when lost.
+//! Dials other nodes on demand, and again after a connection is lost. There is one connection to each node for each purpose
+//! (`ConnectionClass`).
 //!
 //! # Invariants
-//! - One dial to a node and purpose is in progress at a time. A caller that gives up does not stop it.
-//! - A dial ends once the node has been unresponsive for the connect timeout, or after `SLOW_CONNECT_TIMEOUT`.
-//! - A slow dial closes no connection that works, because more handshakes would slow both nodes further.
-//! - A connection is used for requests only after its hello was accepted.
-//! - A dial tries all addresses of a node at once, and new ones as soon as they are known, at most
-//!   `DIAL_ATTEMPTS_MAX_COUNT` times.
+//!
+//! - For each node and purpose, only one dial is in progress at a time. The dial continues even if its caller stops waiting.
+//! - A dial fails once the node has been unresponsive for the connect timeout, or at the latest after `SLOW_CONNECT_TIMEOUT`.
+//! - A slow dial never closes a working connection, because the extra handshakes would slow both nodes further.
+//! - A connection carries requests only after its opening hello message was accepted.
+//! - A dial tries all addresses of a node at once. It starts again as soon as new addresses are known, for at most
+//!   `DIAL_ATTEMPTS_MAX_COUNT` attempts.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -36,15 +38,16 @@ use crate::peer::legacy;
 use crate::ticket::node::public_key;
 use crate::wire::messages::{self, DIAL_AGAIN, HelloProtocol, REFUSED, Refusal};
 
-/// Time without an answer to a dial after which this node asks the other members for the dialed node's address. A dial within
-/// one network takes a few milliseconds, and a lost packet is sent again after a third of a second.
+/// If a dial gets no answer for this long, this node asks the other members for the dialed node's address. For comparison, a
+/// dial within one network takes a few milliseconds, and a lost packet is resent after a third of a second.
 const DIAL_SLOW_MS: u64 = 500;
 
-/// The most attempts in one dial, which starts again whenever it learns new addresses. Without a limit, new addresses
-/// could keep a dial from ending.
+/// The most connection attempts in one dial. A dial starts a new attempt whenever it learns new addresses, so without this limit
+/// it might never end.
 const DIAL_ATTEMPTS_MAX_COUNT: usize = 4;
 
-/// Time to set up a connection with a node that is slow but responds. A machine that is short of CPU time needs seconds.
+/// The overall timeout for connecting to a node that responds, but slowly. A machine that is short of CPU time needs seconds to
+/// set up a connection.
 pub(crate) const SLOW_CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 
 const _: () = assert!(DIAL_SLOW_MS < WIRE_CONNECT_TIMEOUT_MS);
@@ -57,17 +60,17 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
 pub(crate) const STOPPED: &str =
     "the node has stopped serving, because `aspen-node recover` replaced its cluster";
 
-/// Opens and keeps this node's connections. Clones share them.
+/// Opens this node's connections to other nodes, and keeps them for reuse. Clones of a `Dialer` share the same connections.
 #[derive(Clone)]
 pub struct Dialer {
-    /// The endpoint that it dials from.
+    /// This node's network endpoint, from which all connections are dialed.
     pub endpoint: Arc<NodeEndpoint>,
     pub(crate) links: Arc<Links>,
     pub(crate) hellos: Arc<Hellos>,
 }
 
 impl Dialer {
-    /// Creates the dialer. It needs the open storage, because a hello states the position of this node's log.
+    /// Creates the dialer. It needs `storage` because the hello message that opens each connection includes this node's log position.
     pub fn new(endpoint: Arc<NodeEndpoint>, storage: OpenedStorage) -> Self {
         endpoint.access.follow(storage.reader.clone());
         let links = Arc::<Links>::default();
@@ -84,15 +87,17 @@ impl Dialer {
         self.endpoint.node_id()
     }
 
-    /// The nodes that this one knows.
+    /// Returns the address book: the nodes that this node knows, with their keys and addresses.
     pub fn book(&self) -> &AddressBook {
         &self.endpoint.book
     }
 
-    /// Returns the guard, which keeps this node from taking part with a rolled-back or diverged history.
+    /// Returns the rollback guard. It keeps this node out of the cluster if the node's log was rolled back or has diverged from
+    /// the cluster's.
     ///
     /// # Panics
-    /// Before [`start_raft`](crate::peer::raft::start::start_raft) has returned.
+    ///
+    /// If called before [`start_raft`](crate::peer::raft::start::start_raft) has returned.
     pub fn guard(&self) -> &Arc<Guard> {
         self.hellos.guard.get().expect("Raft has started")
     }
@@ -113,7 +118,7 @@ impl Dialer {
 
     fn disconnect_former_members(&self) -> Result<(), StateError> {
         let reader = &self.hellos.storage.reader;
-        // An empty state knows no cluster, and so no former members.
+        // Skip this if nothing has been applied yet, because an empty state has no record of former members.
         if reader.applied_index().is_some() {
             self.cut_off(&self.endpoint.book.set_former_members(&reader.former_members()?));
         }
@@ -133,7 +138,7 @@ impl Dialer {
         self.dial_into(slot, target, class).await
     }
 
-    /// Returns the callee for a call over the control connection to a node.
+    /// Returns a `Callee` that reaches `target` over the connection of class `Control`, and dials that connection if it is not open.
     pub(crate) fn callee(&self, target: NodeId) -> Callee<'_> {
         Callee::Dialing(Box::pin(self.connection(target, ConnectionClass::Control)))
     }
@@ -179,8 +184,8 @@ impl Dialer {
         dialed.await.unwrap_or_else(|error| Err(LinkError::Connect(error.to_string())))
     }
 
-    /// Whether a dial failed because one of the two nodes was removed. This node counts as removed if several members
-    /// reject it.
+    /// Whether a dial's failure is explained by the removal of `target` or of this node from the cluster. A rejection counts as
+    /// this node's removal only if more than one member has rejected this node.
     fn follows_a_removal(&self, target: NodeId, error: &LinkError) -> bool {
         self.endpoint.book.lookup(target).is_none()
             || matches!(error, LinkError::Renumbered | LinkError::Excluded(_))
@@ -200,7 +205,7 @@ impl Dialer {
                     // The peer has already closed the earlier connections, but it sent the close to this node's old address.
                     // Close them here too.
                     close(&before, DIAL_AGAIN, b"this node has changed its address");
-                    // Both sides have to see the old connections closed first.
+                    // Pause before dialing again, so that both sides have seen the old connections close.
                     tokio::time::sleep(RECONNECT_PAUSE).await;
                     self.dial(target, class).await
                 }
@@ -226,8 +231,8 @@ impl Dialer {
         self.endpoint.book.lookup(target).map(|peer| peer.info.public_key)
     }
 
-    /// Runs one step of a dial. Fails if `connections`, the open connections to the same node, receive nothing for the connect
-    /// timeout.
+    /// Runs `step`, one stage of a dial. Fails with `ConnectTimeout` if the dialed node seems unresponsive, which means that
+    /// `connections` receive nothing for the connect timeout. `connections` returns open connections to that node.
     async fn while_responsive<T>(
         &self,
         connections: impl Fn() -> Vec<Connection>,
@@ -311,14 +316,16 @@ impl Dialer {
         Ok(own)
     }
 
-    /// Records that a hello or its answer was refused, and returns the error for the dial.
+    /// Handles a refused hello exchange with `target`, whichever side refused. Records what the refusal reveals, and returns the
+    /// error with which the dial fails.
     async fn take_refusal(&self, key: PublicKey, target: NodeId, refusal: &Refusal) -> LinkError {
         let guard = self.guard();
         let own = self.node_id();
         let reason = refusal.to_string();
         match *refusal {
-            // The peer knows this node by another data directory. But its refusal names no cluster, so it proves nothing against
-            // a directory that has a log. Record the peer as unfit, not this node.
+            // The peer has a different data directory on record for this node. But this refusal does not name the peer's
+            // cluster, so it is no evidence against this node if this node has a log. Mark the peer as unfit to take part,
+            // instead of this node.
             Refusal::OtherIncarnation { node_id }
                 if node_id == own && self.hellos.storage.log.last().is_some() =>
             {
@@ -366,8 +373,9 @@ impl Dialer {
         Ok(())
     }
 
-    /// Returns the error for a refusal. `is_estranged` means that the peer does not know this node, or is in another
-    /// cluster. A member that refuses in this way may have started again without its data.
+    /// Returns the `LinkError` for a dial that `target` refused. `is_estranged` means that `target` does not know this node, or
+    /// is in another cluster. A member that refuses in this way may have restarted without its data, and yields `Rejected`. All
+    /// other cases yield `Refused`.
     fn refused(&self, target: NodeId, reason: String, is_estranged: bool) -> LinkError {
         let is_member = self.endpoint.book.members().contains(&target);
         if is_member && is_estranged {
@@ -400,7 +408,7 @@ impl Dialer {
                     return connected.map_err(|error| LinkError::of(target, &error));
                 }
                 () = self.found_elsewhere(&peer), if attempts < DIAL_ATTEMPTS_MAX_COUNT => {}
-                // This timeout is long enough for a keep-alive to arrive over a working path.
+                // Wait one and a half keep-alive intervals, so that a working path has time to deliver a keep-alive.
                 () = dead_from_the_start(self.endpoint.timeouts.keep_alive * 3 / 2, connections), if has_chosen_path => {
                     path_given_up = true;
                     self.links.close_all_of(key, b"the selected path is unresponsive");
@@ -412,8 +420,8 @@ impl Dialer {
     }
 
     fn options_for(&self, target: NodeId) -> ConnectOptions {
-        // Use the endpoint's default QUIC settings for a peer of release 0.1.3 or older. Such a peer notices that this node has
-        // died only by the idle timeout that this node has asked for.
+        // Use the endpoint's default QUIC settings for a peer of release 0.1.3 or older. Such a peer relies on the idle timeout
+        // that this node requests: it has no other way to notice that this node has died.
         if self.version_supported_by(target).is_some_and(|version| version < ClusterVersion::FIFTH) {
             return ConnectOptions::new();
         }
@@ -493,7 +501,7 @@ impl Dialer {
         self.links.failures.of(node_id)
     }
 
-    /// The newest cluster version that a node's binary supports, by its last hello.
+    /// Returns the newest cluster version that `peer`'s binary supports, as stated in its last hello message.
     pub fn version_supported_by(&self, peer: NodeId) -> Option<ClusterVersion> {
         let key = self.endpoint.book.lookup(peer)?.info.public_key;
         Some(self.hellos.guard.get()?.process_of(&key)?.supports)

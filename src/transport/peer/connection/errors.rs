@@ -13,18 +13,18 @@ use iroh::endpoint::{ConnectError, ConnectingError, ConnectionError, TransportEr
 
 use crate::network::endpoint::allowlist::UNKNOWN_KEY_REASON;
 
-/// Time for which a member must have kept refusing this node before the refusal is logged. Short refusals are normal: a member
-/// that was down learns within a second which nodes have joined meanwhile.
+/// How long a peer must keep rejecting this node as unknown before that is logged. Brief rejections are normal: a member that
+/// was down needs up to a second to learn which nodes have joined meanwhile.
 const REJECTION_LOGGED_AFTER_MS: u64 = 5_000;
 
-/// Time for which a dial that failed with `LinkError::Unfit` counts as evidence that a node is unfit. The next dial renews the
-/// evidence before it expires, unless the dialed node is no longer a peer.
+/// How long a dial's `LinkError::Unfit` counts as evidence that the node it names must not take part in the cluster. Further
+/// dials renew the evidence in time, as long as the dialed node is still a peer.
 const UNFIT_FOR: Duration = Duration::from_secs(10);
 
 /// The TLS alert that occurs if the node that answers does not have the key that was dialed.
 const UNKNOWN_CA: u8 = 48;
 
-/// Why there is no connection.
+/// Why a dial of another node failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum LinkError {
     #[error("its address is unknown; add its ticket with `aspen peer add` (POST /peers)")]
@@ -40,16 +40,18 @@ pub(crate) enum LinkError {
     OtherKey(NodeId),
     #[error("it refused the connection: {0}")]
     Refused(String),
-    /// A member does not know this node.
+    /// The dialed node is a member, but it does not know this node or is in another cluster.
     #[error(
         "it rejected this node: {reason}. If the other members do the same, this node was removed from the cluster. If node {target} has been away since before this node joined and this lasts, restart it with `--peer` and the ticket in this node's file `endpoint`. Otherwise, if only node {target} does, either `aspen-node recover` was run there, and this node can join it with an empty data directory, or node {target} {}",
         lost_directory_advice(.target)
     )]
     Rejected { target: NodeId, reason: String },
-    /// One of the two nodes must not take part: its data directory was lost or rolled back, or its binary is too old.
+    /// The node `node_id` must not take part in the cluster: its data directory was lost or rolled back, or its binary is too
+    /// old. It may be this node or the dialed one.
     #[error("{reason}")]
     Unfit { node_id: NodeId, reason: String },
-    /// This node is excluded from its cluster. Its findings give the reason.
+    /// This node did not dial, because the rollback guard has excluded it from its cluster. The node's findings for `aspen
+    /// doctor` give the reason.
     #[error("this node takes no part: {0}")]
     Excluded(String),
     /// The peer runs a release whose messages this build does not support.
@@ -67,7 +69,7 @@ fn lost_directory_advice(node_id: &NodeId) -> String {
     )
 }
 
-/// The kinds of failure that are logged separately.
+/// The categories of dial failure. Each category gets its own log line during a series of failed dials to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum FailureKind {
     NotFound,
@@ -77,7 +79,7 @@ enum FailureKind {
 }
 
 impl LinkError {
-    /// Converts the error of a connection attempt that failed before the hello.
+    /// Converts iroh's error from a failed QUIC handshake with `target` into a `LinkError`.
     pub(crate) fn of(target: NodeId, error: &ConnectError) -> Self {
         let cause = match error {
             ConnectError::Connecting { source: ConnectingError::ConnectionError { source, .. }, .. }
@@ -90,13 +92,14 @@ impl LinkError {
             {
                 Self::OtherKey(target)
             }
-            // With RUST_BACKTRACE set, iroh's own errors print the names of their types.
+            // Use the text of the underlying QUIC error, because iroh's own errors include their type names if `RUST_BACKTRACE`
+            // is set.
             Some(cause) => Self::Connect(cause.to_string()),
             None => Self::Connect(format!("{error:#}")),
         }
     }
 
-    /// Whether the node could not be reached. A node that was reached and refused the connection is not lost.
+    /// Whether the dial failed because the node could not be reached. This is false if the node answered and refused the connection.
     pub(crate) fn is_lost(&self) -> bool {
         matches!(self, Self::Connect(_) | Self::ConnectTimeout(_) | Self::OtherKey(_))
     }
@@ -106,7 +109,7 @@ impl LinkError {
         matches!(self, Self::Refused(_) | Self::Rejected { .. } | Self::Unfit { .. } | Self::Legacy(_))
     }
 
-    /// Whether the node does not know this one, which is normal for a moment after a join.
+    /// Whether the dialed node refused because it does not know this node. That is normal for a moment after a join.
     fn is_unrecognized(&self) -> bool {
         match self {
             Self::Refused(reason) => reason.contains(UNKNOWN_KEY_REASON),
@@ -144,7 +147,8 @@ struct Failure {
 pub(crate) struct Failures(Mutex<HashMap<NodeId, Failure>>);
 
 impl Failures {
-    /// Notes the result of a dial, and logs a new kind of failure.
+    /// Records the result of a dial to `target`. `failure` is `None` on success, which clears the node's entry. Logs a warning
+    /// for each new kind of failure.
     pub(crate) fn note(&self, target: NodeId, failure: Option<&LinkError>) {
         let mut failures = self.lock();
         let before = failures.remove(&target);
@@ -182,7 +186,7 @@ impl Failures {
         failures.insert(target, Failure { since, last: error.clone(), last_at: Instant::now(), logged });
     }
 
-    /// Notes a failure that has a known cause, so that it is not logged.
+    /// Records a failed dial without logging it, for a failure whose cause is already known.
     pub(crate) fn note_expected(&self, target: NodeId, error: &LinkError) {
         let mut failures = self.lock();
         let logged = BTreeSet::new();
@@ -195,8 +199,8 @@ impl Failures {
         failure.last = error.clone();
     }
 
-    /// Forgets that the last dial to `peer` was refused, because a connection with it has now been accepted. A failure that
-    /// marks this node as unfit is kept, because the peer considers this node unfit whichever side dials.
+    /// Clears a recorded refusal for `peer`, because a connection with it has now been accepted. An `Unfit` failure that blames
+    /// this node is kept, because the peer holds that opinion whichever side dials.
     pub(crate) fn note_met(&self, peer: NodeId) {
         let mut failures = self.lock();
         let is_over = |failure: &Failure| match &failure.last {
@@ -230,7 +234,7 @@ impl Failures {
         failures.get(&target).filter(|failure| failure.last.is_lost()).map(|failure| failure.since.elapsed())
     }
 
-    /// The last failure of a dial, and its time.
+    /// Returns the error and time of the last dial to `target`, or `None` if no failure is on record.
     pub(crate) fn last(&self, target: NodeId) -> Option<(LinkError, Instant)> {
         self.lock().get(&target).map(|failure| (failure.last.clone(), failure.last_at))
     }

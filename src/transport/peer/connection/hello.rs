@@ -1,5 +1,5 @@
-//! The first exchange on every connection: both sides say who they are and which cluster they belong
-//! to, and either may refuse.
+//! The hello exchange that opens each connection between nodes. Both sides state their node ID and cluster, and either side may
+//! refuse the connection.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -24,17 +24,18 @@ use crate::ticket::node::public_key;
 use crate::wire::frame::{StreamError, WIRE_MESSAGE_MAX_BYTES};
 use crate::wire::messages::{Hello, HelloMessage, HelloProtocol, Refusal, Welcome};
 
-/// Time for which a node waits for the other nodes' statements on their logs and on recoveries. It is long enough for a lost
-/// packet or a handshake with a relay. If a member is down, the first election is delayed by this much.
+/// How long a node waits when it asks the other nodes about their logs and about runs of `aspen-node recover`. It allows for a
+/// lost packet or a handshake with a relay. A starting node asks before it votes, so a member that is down delays the first
+/// election by this much.
 pub(crate) const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Writes this node's hellos, and checks those of others.
+/// Builds the hello messages by which this node introduces itself on a new connection, and checks the hellos of other nodes.
 pub(crate) struct Hellos {
     endpoint: Arc<NodeEndpoint>,
     links: Arc<Links>,
     pub(crate) storage: OpenedStorage,
-    /// Decides which peers this node accepts. It is set later, because the guard needs Raft, and Raft dials with these
-    /// hellos.
+    /// The rollback guard, which decides which peers this node accepts. It is set only after Raft has started: the guard needs
+    /// Raft, and Raft needs this struct in order to dial.
     pub(super) guard: SetOnce<Arc<Guard>>,
 }
 
@@ -59,8 +60,8 @@ impl Hellos {
         assert!(self.guard.set(guard).is_ok(), "Raft starts once");
     }
 
-    /// Collects what the rollback guard needs to know about the node with this key, such as whether it is admitted and
-    /// connected. `began` is a time before that node created its hello or statement.
+    /// Builds the `Caller` that the rollback guard needs about the node with this key: its admitted node ID, if any, and whether
+    /// it is connected. `began` must be a time before that node created the message that the guard will check.
     pub(super) fn caller(&self, key: PublicKey, began: Instant) -> Caller {
         let admitted = self.endpoint.book.admitted(&key);
         let is_connected = !self.links.connections_of(key).is_empty();
@@ -82,7 +83,8 @@ impl Hellos {
         Ok(hello.with_remote_channels(recv, send))
     }
 
-    /// Accepts or refuses the hello of a caller. `began` is the time at which its connection began.
+    /// Checks the hello of a node that has connected, and returns this node's answer or a refusal. `began` is the time at which
+    /// the connection began.
     pub(crate) async fn receive_hello(
         &self,
         connection: &Connection,
@@ -118,7 +120,8 @@ impl Hellos {
         Ok(Welcome { node_id, cluster_id, info: self.endpoint.own_peer().info, process, boots, testimony })
     }
 
-    /// Converts the guard's reason into a refusal that the release of the `other` node can decode.
+    /// Converts the rollback guard's reason for refusing the node `other` into a `Refusal` to send. It uses only variants that
+    /// the release of `other` can decode.
     fn refusal(&self, reason: Reason, other: &Introduction) -> Refusal {
         let own = self.endpoint.node_id();
         let node_id = other.node_id;
@@ -142,7 +145,8 @@ impl Hellos {
                 supports,
             },
             Reason::OtherIncarnation => Refusal::OtherIncarnation { node_id },
-            // A node of an earlier release applies for a new ID only if it gets `Refusal::RolledBack`.
+            // Send `Refusal::RolledBack` to a node of an earlier release, because only that refusal makes such a node apply for
+            // a new ID.
             Reason::RolledBack(node_id) if supports < ClusterVersion::FIFTH => {
                 Refusal::RolledBack { node_id }
             }
@@ -161,10 +165,10 @@ impl Hellos {
         }
     }
 
-    /// Closes the connections that an earlier process with this key has left open, and returns whether there were any.
+    /// Closes all connections to the peer with this key if `boot` shows that the peer has restarted. Returns whether any were open.
     ///
-    /// iroh sends to a peer's one selected path until the last connection to the peer is closed. The connections of a
-    /// process that has exited would keep its old address selected, and requests sent on them would be lost.
+    /// iroh sends to a peer over one selected path until the last connection to the peer is closed. Connections to the exited
+    /// process would keep its old address selected, and requests sent on them would be lost.
     fn close_former_process(&self, key: PublicKey, boot: u64) -> bool {
         let left_open = self.links.is_new_boot(key, boot) && !self.links.connections_of(key).is_empty();
         if left_open {
@@ -190,7 +194,8 @@ impl Hellos {
         is_in_the_way
     }
 
-    /// Checks the answer to a hello. `began` is the time at which this node began to send the hello.
+    /// Checks `welcome`, the answer of `target` to this node's hello, and records the addresses in it. `began` is the time at
+    /// which this node began to send the hello.
     pub(crate) async fn receive_welcome(
         &self,
         connection: &Connection,
@@ -220,8 +225,8 @@ impl Hellos {
         Ok(())
     }
 
-    /// Checks the caller's cluster ID. A node that has none adopts the caller's, and stores it durably before it
-    /// answers.
+    /// Refuses a caller whose cluster ID differs from this node's. If this node has no cluster ID yet, it adopts the caller's,
+    /// and stores it durably before returning.
     async fn agree_on_cluster(&self, theirs: Option<ClusterId>) -> Result<(), Refusal> {
         match (self.endpoint.metadata.cluster_id(), theirs) {
             (_, None) => Ok(()),

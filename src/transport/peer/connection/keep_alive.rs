@@ -1,13 +1,15 @@
-//! Keep-alives for each direct path to a peer, instead of for each of its connections.
+//! Sends keep-alives once for each direct path to a peer, instead of on each connection to it.
 //!
-//! Without a relay, the connections to a peer share one pair of addresses, so a packet on one shows that the path works for
-//! all. QUIC pings them rarely (`endpoint/quic.rs`), and this task pings and closes them at the usual timeouts.
+//! Without a relay, all connections to a peer share one pair of addresses, so a packet on one connection shows that the path
+//! works for all. QUIC's own pings are therefore made rare (`endpoint/quic.rs`). This module's task pings instead, and closes
+//! dead connections after the usual timeouts.
 //!
 //! # Invariants
+//!
 //! - A ping is an empty datagram, which only QUIC acknowledges. It never counts as contact for Raft.
-//! - A connection must answer a ping itself if its path was unresponsive, if its own packets go unanswered, or if any
-//!   connection to that peer has opened, closed or moved.
-//! - Time is counted in checks, so a pause of this node closes nothing.
+//! - In three cases, packets on other connections do not count, and a connection must answer a ping itself: its path was
+//!   unresponsive, its own packets go unanswered, or a connection to that peer has opened, closed or moved.
+//! - Timeouts count checks instead of clock time, so suspending this process closes no connection.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -24,14 +26,14 @@ use crate::network::endpoint::reach::Relay;
 /// check, one of the path's connections is pinged.
 const UNRESPONSIVE_AFTER_CHECKS: u32 = 2;
 
-/// Packets that a working connection may send without an answer: an acknowledgement, and one packet in flight.
+/// The most packets that a working connection is expected to send without receiving any: one acknowledgement, and one packet in
+/// flight. If it sends more, it must answer a ping to show that it works.
 const UNANSWERED_MAX_COUNT: u64 = 2;
 
 /// Pings the connections that cannot use a relay, and closes those that stay unresponsive. It never ends.
 pub(crate) async fn run(dialer: Dialer) {
     let Dialer { endpoint, links, .. } = &dialer;
-    // The interval is longer than the default heartbeat interval, and two intervals are shorter than the keep-alive
-    // interval.
+    // This check interval is longer than Raft's default heartbeat interval. Two checks still fit within one keep-alive interval.
     let interval = endpoint.timeouts.keep_alive * 2 / 5;
     let own_key = endpoint.metadata.public_key();
     let mut peers: HashMap<PublicKey, Vec<Watched>> = HashMap::new();
@@ -58,10 +60,11 @@ pub(crate) async fn run(dialer: Dialer) {
     }
 }
 
-/// Whether this task pings and times out the connections of a key. It does so only for a node that cannot use a relay.
+/// Whether the keep-alive task pings and times out the connections to the peer with this key. It does so only if the peer is a
+/// node, and either side has no relay.
 ///
 /// With a relay, each path needs QUIC's own timeouts, because iroh keeps a dead path selected while any connection still has
-/// that path. A client also keeps QUIC's timeouts, which give it time to change its network.
+/// that path. Connections of clients also keep QUIC's timeouts, which give a client time to switch networks.
 fn is_watched(dialer: &Dialer, key: &PublicKey) -> bool {
     let Some(node_id) = dialer.book().admitted(key) else { return false };
     matches!(dialer.endpoint.reach.relay, Relay::Disabled)
@@ -90,13 +93,14 @@ impl Sample {
     }
 }
 
-/// What is known of one connection.
+/// The keep-alive state of one connection, carried from one check to the next.
 struct Watched {
     /// The first sample that was taken after the connection last received a packet.
     heard: Sample,
-    /// Checks since it was last known to work.
+    /// The number of checks since the connection was last known to work.
     quiet_checks: u32,
-    /// Whether the connection must receive a packet itself, so that packets on other connections do not count for it.
+    /// Whether this connection counts as working only once it has received a packet itself. If false, a packet on another
+    /// connection over the same path is enough.
     must_answer: bool,
 }
 

@@ -1,10 +1,10 @@
-//! Moves relayed connections to a direct path where iroh does not.
+//! Moves relayed connections to a direct path in the cases in which iroh fails to do so. There are two such cases.
 //!
-//! When iroh finds a direct path to a node, it opens that path on every connection to the node. If this fails on one of
-//! them, iroh tries again only when a connection is added.
+//! When iroh finds a direct path to a node, it opens that path on every connection to the node. If this fails on one connection,
+//! iroh tries again only when a new connection is added.
 //!
-//! When a node's router gets a new address, iroh still selects the old one (`chosen_path.rs`), and the connections that this
-//! node has dialed stay on the relay.
+//! When a node's router gets a new address, iroh still selects the old address (`chosen_path.rs`). The connections that this
+//! node has dialed then stay on the relay.
 
 use std::time::{Duration, Instant};
 
@@ -15,11 +15,12 @@ use super::dialer::Dialer;
 use super::links::ConnectionClass;
 use super::worn_out::Draining;
 
-/// Pause between two checks. It is longer than iroh takes to open a path.
+/// Pause between two checks for connections that are stuck on the relay. It is longer than iroh takes to open a direct path.
 const CHECK_INTERVAL_MS: u64 = 5_000;
 
-/// Periodically dials each node that has both direct and relayed connections, because a new connection makes iroh retry the
-/// direct path on the relayed ones. The new connection is short-lived. It never ends.
+/// Periodically opens a short-lived connection to each node that has both direct and relayed connections. The new connection
+/// makes iroh retry the direct path on the relayed ones. Also replaces connections that are running out of QUIC path IDs. The
+/// future never completes.
 pub fn move_off_relay(dialer: Dialer) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut draining = Draining::default();

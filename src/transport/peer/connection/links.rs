@@ -1,4 +1,4 @@
-//! The table of a node's connections, and what it has learned from them about each peer.
+//! The table of this node's connections to its peers, and what those connections have revealed about each peer.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::AtomicU64;
@@ -19,15 +19,16 @@ use crate::wire::messages::{ALPN_ACTOR, ALPN_AGENT, ALPN_RAFT, ALPN_SNAPSHOT, DI
 /// The reason with which the connections of a removed node are closed.
 pub(super) const REMOVED: &[u8] = b"removed from the cluster";
 
-/// Pause between two dials of a peer that keeps refusing this node. More frequent dials would use up the peer's rate limit for
-/// unknown callers, so that this node could not apply there for a new node ID.
+/// Minimum pause between two dials of a peer that keeps refusing this node. The peer rate-limits unknown callers. More frequent
+/// dials would use up that limit, and this node could then not apply to the peer for a new node ID.
 const REFUSED_DIAL_PAUSE: Duration = Duration::from_secs(2);
 
 /// The purpose of a connection. Each class has its own connection, so that its traffic never waits behind that of
 /// another class.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum ConnectionClass {
-    /// A leader's log entries and the notifications that they are flushed, or the writes that a follower forwards.
+    /// Carries the leader's log entries and the notifications that they are flushed. Also carries the writes that a follower
+    /// forwards to the leader.
     Data,
     /// Votes, heartbeats, lease renewals and read indexes.
     Control,
@@ -35,7 +36,7 @@ pub(crate) enum ConnectionClass {
     Snapshot,
     /// The control plane's `ractor_cluster` session between two nodes.
     Actor,
-    /// The control plane's calls to the agent of a member that has no control actor.
+    /// Control plane calls over the older agent protocol, to a member that has no control actor.
     Agent,
 }
 
@@ -49,8 +50,8 @@ impl ConnectionClass {
         }
     }
 
-    /// Whether the cluster needs this class in order to work. A failed dial of another class, for example to an older
-    /// release, does not make the node count as unreachable.
+    /// Whether the cluster cannot work without connections of this class. Only a failed dial of such a class marks the peer as
+    /// unreachable. Dials of the other classes may fail, for example, just because the peer runs an older release.
     pub(super) fn is_vital(self) -> bool {
         !matches!(self, Self::Actor | Self::Agent)
     }
@@ -58,25 +59,26 @@ impl ConnectionClass {
 
 type Slot = Arc<AsyncMutex<Option<Connection>>>;
 
-/// All connections of a node.
+/// The table of this node's connections, incoming and outgoing, with what is known about each peer.
 #[derive(Default)]
 pub(crate) struct Links {
     slots: Mutex<HashMap<(NodeId, ConnectionClass), Slot>>,
     pub(crate) failures: Failures,
-    /// How often a connection was replaced while it was still open.
+    /// The number of times that a still open connection was replaced with a new one. Long-lived streams watch this count to know
+    /// when to move to the new connection.
     pub(crate) replacements: AtomicU64,
     open: Mutex<HashMap<PublicKey, Vec<WeakConnectionHandle>>>,
-    /// The nodes that have answered that they do not know this node. Each has the time of its first such answer, and
-    /// the time of the last dial.
+    /// The peers that have rejected this node as unknown. The value holds the time of the peer's first rejection, and the time
+    /// at which this node last dialed it.
     rejected_by: Mutex<HashMap<NodeId, (Instant, Instant)>>,
     /// The keys of nodes whose connections have timed out. A key is removed once there is a new connection with its node.
     pub(super) timed_out: Mutex<BTreeSet<PublicKey>>,
     /// The boot number in each node's last hello, which identifies its process.
     boots: Mutex<HashMap<PublicKey, u64>>,
-    /// The addresses of this node that each peer last received from it.
+    /// For each peer, the addresses of this node that were last sent to that peer.
     announced: Mutex<HashMap<PublicKey, NodeInfo>>,
-    /// The nodes that were found to run release 0.1.1. They need no second probe, because a node cannot downgrade from
-    /// 0.1.1 to 0.1.0.
+    /// The peers that a version probe has found to run release 0.1.1 and not 0.1.0. They are not probed again, because a node
+    /// cannot downgrade from 0.1.1 to 0.1.0.
     pub(super) compatible: Mutex<BTreeSet<PublicKey>>,
 }
 
@@ -85,7 +87,7 @@ impl Links {
         lock(&self.slots).entry((target, class)).or_default().clone()
     }
 
-    /// Notes a connection, of either direction, whose hello was accepted.
+    /// Adds an incoming or outgoing connection to the table of open connections, once its hello exchange has succeeded.
     pub(crate) fn note(&self, connection: &Connection) {
         let key = public_key(&connection.remote_id());
         lock(&self.timed_out).remove(&key);
@@ -108,8 +110,8 @@ impl Links {
         lock(&self.rejected_by).entry(peer).or_insert_with(|| (Instant::now(), Instant::now()));
     }
 
-    /// Records the start of a dial. If the peer has refused this node and was dialed too recently, it returns the last dial's
-    /// error instead.
+    /// Throttles dials of a peer that refuses this node. If such a peer was dialed within `REFUSED_DIAL_PAUSE`, returns the
+    /// error of that dial. Otherwise records that a new dial begins.
     pub(super) fn begin_dial(&self, peer: NodeId) -> Result<(), LinkError> {
         let mut is_early = false;
         if let Some((since, dialed_at)) = lock(&self.rejected_by).get_mut(&peer) {
@@ -132,12 +134,12 @@ impl Links {
         lock(&self.rejected_by).keys().copied().collect()
     }
 
-    /// Records that the owner of a key has received these addresses of this node.
+    /// Records that the peer with this key has received `own` as this node's addresses.
     pub(crate) fn note_announced(&self, key: PublicKey, own: NodeInfo) {
         lock(&self.announced).insert(key, own);
     }
 
-    /// Whether the owner of a key has received `own`, the current addresses of this node.
+    /// Whether the peer with this key has already received `own`, this node's current addresses.
     pub(crate) fn is_announced(&self, key: PublicKey, own: &NodeInfo) -> bool {
         lock(&self.announced).get(&key) == Some(own)
     }
@@ -147,7 +149,7 @@ impl Links {
         lock(&self.open).keys().copied().collect()
     }
 
-    /// Closes a connection on which nothing arrives.
+    /// Closes an unresponsive connection, and records that its peer has timed out.
     pub(super) fn time_out(&self, connection: &Connection) {
         lock(&self.timed_out).insert(public_key(&connection.remote_id()));
         connection.close(VarInt::from_u32(DIAL_AGAIN), b"timed out");
@@ -162,7 +164,8 @@ impl Links {
             .collect()
     }
 
-    /// Records the boot number in a node's hello, and returns whether it differs from an earlier one.
+    /// Records `boot`, the number by which a peer's hello identifies its process. Returns true if a different number was
+    /// recorded before, which means that the peer has restarted.
     pub(crate) fn is_new_boot(&self, key: PublicKey, boot: u64) -> bool {
         lock(&self.boots).insert(key, boot).is_some_and(|before| before != boot)
     }
@@ -183,8 +186,8 @@ impl Links {
         self.drop_closed();
     }
 
-    /// Drops the closed connections, because they still hold their buffers. A slot that another task is using is skipped until
-    /// the next call.
+    /// Drops the closed connections from `slots`, to free their buffers. A slot that another task is using is skipped until the
+    /// next call.
     fn drop_closed(&self) {
         let is_open =
             |slot: &Option<Connection>| slot.as_ref().is_some_and(|used| used.close_reason().is_none());
@@ -198,12 +201,12 @@ pub(super) fn close(connections: &[Connection], code: u32, reason: &[u8]) {
     }
 }
 
-/// One open connection, for operators.
+/// A description of one open connection to a peer, to be shown to operators.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerConnection {
     /// The connection's protocol.
     pub alpn: String,
-    /// Round trip on the path in use.
+    /// The round-trip time on the network path that the connection uses.
     pub rtt: Option<Duration>,
     /// The path in use: an address, or a relay.
     pub path: Option<String>,
@@ -212,7 +215,8 @@ pub struct PeerConnection {
 }
 
 impl PeerConnection {
-    /// Describes a connection. With the relay multiplexer, iroh sees only a relay on loopback, so `relay` names the real one.
+    /// Builds the description of `connection`. If `relay` is given, it is shown as the path of a relayed connection. That is
+    /// needed with the relay multiplexer, because iroh then sees only a loopback relay and not the real one.
     pub(super) fn of(connection: &Connection, relay: Option<&RelayUrl>) -> Self {
         let paths = connection.paths();
         // iroh selects one path for all connections to a node. A connection on which that path is not open yet uses

@@ -1,9 +1,10 @@
-//! Metrics of the traffic with each peer, under etcd's names. They are read from QUIC's statistics, so they add no work
-//! to each message.
+//! Metrics of the traffic with each peer, under etcd's metric names. The values are sampled from QUIC's statistics, so they add
+//! no work per message.
 //!
 //! # Invariants
+//!
 //! - Labels hold only the IDs of admitted nodes.
-//! - Sampling never keeps a connection open, and ends with it.
+//! - Sampling never keeps a connection open, and stops when the connection closes.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -18,13 +19,14 @@ use crate::wire::messages::ALPN_RAFT;
 /// Pause between two samples of a connection, well below the usual scrape intervals.
 const SAMPLE_INTERVAL_MS: u64 = 2_000;
 
-/// Returns the counter of failed dials to a member. A request that is answered late does not count as a failure, because one
-/// failure a minute is enough for etcd's alert to report the member as down.
+/// Returns the counter behind etcd's metric of send failures to `peer`. Aspen counts only failed dials in it, not requests that
+/// are answered late. The reason is that etcd's alert reports a member as down after just one failure a minute.
 pub(super) fn send_failures(peer: NodeId) -> Counter {
     counter!("etcd_network_peer_sent_failures_total", "To" => label(peer))
 }
 
-/// Samples a connection in a task, until it is closed.
+/// Spawns a task that periodically records the connection's bytes and round-trip time in the metrics for `peer`. The task ends
+/// when the connection closes.
 pub(super) fn sample(peer: NodeId, connection: &Connection) {
     send_failures(peer).increment(0);
     let mut sent = ByteCount::new(counter!("etcd_network_peer_sent_bytes_total", "To" => label(peer)));
@@ -62,7 +64,7 @@ pub(super) fn sample(peer: NodeId, connection: &Connection) {
     });
 }
 
-/// etcd writes member IDs in hexadecimal.
+/// Formats a node ID as a metric label. It is hexadecimal, like etcd's member IDs.
 fn label(peer: NodeId) -> String {
     format!("{:x}", peer.0)
 }
@@ -78,7 +80,7 @@ impl ByteCount {
         Self { counter, counted_bytes: 0 }
     }
 
-    /// Counts and returns the bytes since the last call.
+    /// Takes the connection's running total of bytes, and adds the increase since the last call to the counter. Returns that increase.
     fn advance_to(&mut self, total_bytes: u64) -> u64 {
         let new_bytes = total_bytes.saturating_sub(self.counted_bytes);
         self.counted_bytes += new_bytes;

@@ -1,23 +1,24 @@
-//! Limits who may begin a handshake.
+//! Rate-limits incoming QUIC handshakes.
 //!
-//! A handshake costs each side about a millisecond of CPU time, and iroh remembers the peer for a minute.
-//! Both costs arise before this node knows whether the key is admitted. So each caller that turns out to be
-//! unauthenticated is charged to two budgets: that of its source, and one for all sources. Once a budget is
-//! used up, further connections are refused at their first packet.
+//! A handshake costs each side about a millisecond of CPU time, and iroh remembers the peer for a minute. Both costs arise
+//! before this node knows whether the caller's key is admitted. So each caller that turns out to be unauthenticated is charged
+//! to two budgets: one for its source address, and one shared by all sources. Once a budget is used up, further connections are
+//! refused at their first packet.
 //!
-//! A caller that abandons its handshake counts as unauthenticated too. A known node is never refused because
-//! of an unauthenticated caller, even if both are behind the same address.
+//! A caller that abandons its handshake counts as unauthenticated too. A known node is never refused because of an
+//! unauthenticated caller, even if both are behind the same address.
 //!
 //! # Invariants
-//! - At most `WIRE_HANDSHAKES_MAX_COUNT` handshakes are in progress, and at most
-//!   `WIRE_HANDSHAKES_OF_SOURCE_MAX_COUNT` of them with one source. Once half of either limit is reached, a
-//!   caller must first validate its address. No state is kept for a caller that does not.
-//! - Another `WIRE_HANDSHAKES_OF_KNOWN_MAX_COUNT` slots are reserved for the addresses of known nodes. They
-//!   are used once all other slots are taken.
-//! - After an initial burst, one source gets one unauthenticated handshake in `UNAUTHENTICATED_SOURCE_INTERVAL_MS`,
-//!   and all sources together get one in `UNAUTHENTICATED_INTERVAL_MS`.
-//! - At most `REMEMBERED_SOURCES_MAX_COUNT` sources of unauthenticated callers are remembered, and as many of
-//!   admitted callers.
+//!
+//! - At most `WIRE_HANDSHAKES_MAX_COUNT` handshakes are in progress, and at most `WIRE_HANDSHAKES_OF_SOURCE_MAX_COUNT` of them
+//!   with one source. Once half of either limit is reached, a caller must first validate its address. No state is kept for a
+//!   caller that does not.
+//! - Another `WIRE_HANDSHAKES_OF_KNOWN_MAX_COUNT` slots are reserved for the addresses of known nodes. They are used once all
+//!   other slots are taken.
+//! - After an initial burst, each source may make one unauthenticated handshake per `UNAUTHENTICATED_SOURCE_INTERVAL_MS`. All
+//!   sources together may make one per `UNAUTHENTICATED_INTERVAL_MS`.
+//! - At most `REMEMBERED_SOURCES_MAX_COUNT` sources of unauthenticated callers are remembered. The same limit applies to the
+//!   sources of admitted callers.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Mutex, MutexGuard};
@@ -35,23 +36,23 @@ const WIRE_HANDSHAKES_MAX_COUNT: usize = 256;
 /// unless the caller abandons it.
 pub(crate) const WIRE_HANDSHAKES_OF_SOURCE_MAX_COUNT: usize = 64;
 
-/// Concurrent handshakes that are reserved for known nodes, in case unauthenticated callers take all others.
+/// The number of extra handshake slots that are reserved for known nodes, in case unauthenticated callers take all regular slots.
 const WIRE_HANDSHAKES_OF_KNOWN_MAX_COUNT: usize = 64;
 
-/// The burst of unauthenticated callers that one source may send before it is throttled. A misconfigured node
-/// or client, which tries every few seconds, never reaches this number.
+/// The burst limit for one source address: how many unauthenticated handshakes it may make before it is throttled. A
+/// misconfigured node or client, which tries every few seconds, never reaches this number.
 pub(crate) const UNAUTHENTICATED_OF_SOURCE_MAX_COUNT: u64 = 50;
 
-/// Time after which a throttled source gets one more handshake. Five rejected handshakes a second cost less
-/// than 1 % of a core.
+/// A throttled source address may make one more handshake per this interval. Five rejected handshakes a second cost less than 1
+/// % of a core.
 const UNAUTHENTICATED_SOURCE_INTERVAL_MS: u64 = 200;
 
-/// The burst of unauthenticated callers from all sources together before they are throttled. A handshake
-/// takes about a millisecond of CPU time, so this many cost a fifth of a second.
+/// The burst limit for all source addresses together: how many unauthenticated handshakes they may make before they are
+/// throttled. A handshake takes about a millisecond of CPU time, so this many cost a fifth of a second.
 pub const UNAUTHENTICATED_CALLERS_MAX_COUNT: u64 = 200;
 
-/// Time after which all throttled sources together get one more handshake. Twenty rejected handshakes a
-/// second cost a few percent of a core.
+/// Once the shared budget is used up, all source addresses together may make one more handshake per this interval. Twenty
+/// rejected handshakes a second cost a few percent of a core.
 const UNAUTHENTICATED_INTERVAL_MS: u64 = 50;
 
 /// The most sources of unauthenticated callers that are remembered. The same limit applies to the sources of
@@ -62,7 +63,7 @@ const _: () = assert!(WIRE_HANDSHAKES_OF_SOURCE_MAX_COUNT * 2 <= WIRE_HANDSHAKES
 const _: () = assert!(UNAUTHENTICATED_INTERVAL_MS < UNAUTHENTICATED_SOURCE_INTERVAL_MS);
 const _: () = assert!(UNAUTHENTICATED_OF_SOURCE_MAX_COUNT < UNAUTHENTICATED_CALLERS_MAX_COUNT);
 
-/// Where a connection comes from.
+/// Returns the `Source` under which a connection is rate-limited. All relayed connections count as one source.
 pub(crate) fn source_of(addr: &IncomingAddr) -> Source {
     match addr {
         IncomingAddr::Ip(addr) => Source::at(*addr),
@@ -70,7 +71,7 @@ pub(crate) fn source_of(addr: &IncomingAddr) -> Source {
     }
 }
 
-/// The decision about an incoming connection.
+/// The rate limit's decision on whether an incoming connection may begin its handshake.
 #[derive(Debug)]
 pub(crate) enum Entry {
     /// The handshake may proceed while this slot is held.
@@ -150,8 +151,8 @@ impl RateLimit {
             return Entry::Unproven;
         }
         let slot = self.handshakes.take(source).or_else(|| {
-            // A caller that gets here has validated its address, so a spoofed address cannot take a reserved
-            // slot.
+            // With all regular slots taken, the check above has already required a validated address. So a spoofed address
+            // cannot take a reserved slot.
             if is_known() { self.of_known.take(source) } else { None }
         });
         slot.map_or(Entry::Full, Entry::Granted)
@@ -167,7 +168,7 @@ impl RateLimit {
         of_source || of_all && !budgets.admitted.contains(&source)
     }
 
-    /// Charges a rejected caller to the budget of its source, and to that of all sources.
+    /// Charges one unauthenticated handshake to two rate limit budgets: the one for `source`, and the one shared by all sources.
     pub(crate) fn note_unauthenticated(&self, source: Source, now: Instant) {
         let mut budgets = self.lock();
         budgets.all.add(now, UNAUTHENTICATED_INTERVAL_MS);
@@ -181,7 +182,7 @@ impl RateLimit {
         }
     }
 
-    /// Records that a caller from this source was admitted.
+    /// Records that a caller from `source` was admitted, which exempts that source from the budget shared by all sources.
     pub(crate) fn note_admitted(&self, source: Source) {
         let mut budgets = self.lock();
         if budgets.admitted.len() < REMEMBERED_SOURCES_MAX_COUNT {

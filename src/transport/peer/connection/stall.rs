@@ -8,8 +8,8 @@ use iroh::endpoint::Connection;
 /// for a lost peer amount to far fewer.
 const PROGRESS_MIN_BYTES: u64 = 64 * 1024;
 
-/// Returns once the connection has stalled. That is after `timeout` at the earliest, and later for as long as data keeps moving
-/// on the connection.
+/// Waits until the connection stalls, which means that it moves fewer than `PROGRESS_MIN_BYTES` in three quarters of `timeout`.
+/// It never returns before `timeout` has passed.
 pub(crate) async fn stalled(connection: &Connection, timeout: Duration) {
     let moved = || {
         let stats = connection.stats();

@@ -1,7 +1,7 @@
-//! Keeps the connections open that a voter needs after an election.
+//! Keeps connections between voters open in advance, so that they are ready when the leader fails.
 //!
-//! A dial takes two round trips. Without these connections, a failover between sites would wait for up to three dials in
-//! turn: for the vote, for the first append, and for the first forwarded write.
+//! A dial takes two round trips. Without these connections, a failover between sites would wait for up to three dials in turn:
+//! for the vote, for the first append, and for the first forwarded write.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use super::dialer::Dialer;
 use super::links::ConnectionClass;
 
-/// Pause between two checks.
+/// Pause between two checks that the connections to the other voters are open.
 const CHECK_INTERVAL_MS: u64 = 1_000;
 
 const CLASSES: [ConnectionClass; 2] = [ConnectionClass::Control, ConnectionClass::Data];

@@ -1,8 +1,8 @@
 //! Replaces connections that are running out of QUIC path IDs.
 //!
-//! noq, iroh's QUIC library, never frees the ID of a path that the peer has not seen. iroh opens such a path each time that a
-//! direct path fails. A connection without free IDs stays on the relay, and cannot do NAT hole punching for the other
-//! connections to the peer.
+//! Each time that a direct path fails, iroh opens a path that the peer never sees. noq, iroh's QUIC library, never frees the ID
+//! of such a path. A connection without free IDs stays on the relay, and cannot do NAT hole punching for the other connections
+//! to the peer.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -16,11 +16,12 @@ use super::links::{ConnectionClass, close};
 use crate::network::endpoint::quic::PATHS_MAX_COUNT;
 use crate::wire::messages::DIAL_AGAIN;
 
-/// The number of lost path IDs at which a connection is replaced. The remaining IDs are for its open paths and for one
-/// more failure.
+/// A connection is replaced once it has leaked this many QUIC path IDs. Its remaining IDs are enough for its open paths and for
+/// one more path failure.
 const LOST_PATH_IDS_MAX_COUNT: u64 = PATHS_MAX_COUNT as u64 / 2;
 
-/// Replaced connections, each with the time until which its requests in flight may still be answered.
+/// Connections that have been replaced, but stay open so that their in-flight requests can finish. Each is stored with the time
+/// at which it is to be closed.
 #[derive(Default)]
 pub(crate) struct Draining(Vec<(Connection, Instant)>);
 
@@ -28,12 +29,13 @@ impl Draining {
     /// Replaces this node's connections to `peer` that are running out of path IDs and use only the relay.
     pub(super) async fn replace_worn_out(&mut self, dialer: &Dialer, peer: &Peer) {
         for old in dialer.links.connections_of(peer.info.public_key).into_iter().filter(is_worn_out) {
-            // The next check tries again.
+            // If the replacement fails, stop here. The next periodic check tries again.
             let Ok(()) = self.replace(dialer, peer.node_id, old).await else { return };
         }
     }
 
-    /// Dials a successor for a connection, and lets the old one drain.
+    /// Replaces the connection `old` to `peer` by dialing a new one. `old` stays open for a while, so that its in-flight
+    /// requests can finish.
     pub(crate) async fn replace(
         &mut self,
         dialer: &Dialer,
@@ -63,7 +65,7 @@ impl Draining {
         Ok(())
     }
 
-    /// Closes the connections whose time is up.
+    /// Closes the replaced connections whose grace period for in-flight requests has ended.
     pub(crate) fn close_drained(&mut self, now: Instant) {
         let drained: Vec<Connection> =
             self.0.extract_if(.., |(_, until)| *until <= now).map(|(old, _)| old).collect();

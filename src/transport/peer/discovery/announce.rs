@@ -30,7 +30,7 @@ const HELLO_RETRY_INTERVAL_MS: u64 = 500;
 /// Pause between two checks whether any other node can be reached.
 const LOST_CHECK_INTERVAL_MS: u64 = 1_000;
 
-/// Time without a connection to any other node after which that is logged. Most causes heal much faster.
+/// How long all other members must be unreachable before a warning is logged. Most outages end much sooner.
 const LOST_AFTER_MS: u64 = 10_000;
 
 const _: () = assert!(WIRE_CONNECT_TIMEOUT_MS + 2 * HELLO_RETRY_INTERVAL_MS < FOLLOWED_WITHIN_MS);
@@ -43,7 +43,7 @@ pub struct Announcer {
 }
 
 impl Announcer {
-    /// Announces over this node's connections.
+    /// Creates an announcer that sends over the connections of `dialer`.
     pub fn new(dialer: Dialer) -> Self {
         Self { dialer }
     }
@@ -71,8 +71,8 @@ impl Announcer {
                         }))
                     });
                 }
-                // A node that is added later gets its first hello only after a pause. This node learns of a joining node a
-                // moment before that node learns of this one.
+                // For a node that becomes known from now on, pause before sending it the first announcement. This node learns of
+                // a joining node a moment before that node learns of this one.
                 pause = Duration::from_millis(HELLO_RETRY_INTERVAL_MS);
                 tokio::select! {
                     _ = changes.changed() => {}
@@ -106,9 +106,8 @@ impl Announcer {
                 continue;
             }
             match self.dialer.say_hello(&peer).await {
-                // Ask the members for the current addresses, because other nodes may have changed theirs while this node was out
-                // of contact. If two nodes have both changed addresses, the one that announces itself last learns the other's
-                // address in this way.
+                // Ask the members for everyone's current addresses, because other nodes may have moved while this node was out
+                // of contact. If two nodes have both moved, this is how the second one to announce itself finds the first.
                 Ok(()) => self.dialer.endpoint.book.have_members_asked(),
                 // A peer that refuses the hello is not dialed repeatedly. It sends a hello itself once it knows this node.
                 Err(error) if error.is_refusal() => {
@@ -126,13 +125,14 @@ impl Announcer {
         }
     }
 
-    /// Returns why this node can reach no other node, and what an operator can do about it.
+    /// If this node is cut off from all other nodes, returns a message with the cause and what an operator can do about it.
+    /// Otherwise returns `None`.
     pub(crate) fn what_keeps_it_from_all_others(&self) -> Option<String> {
         self.left_by_its_address().unwrap_or(None).or_else(|| self.lost())
     }
 
-    /// Returns an error message if the machine has lost the address in `iroh_addr`. An endpoint that is bound to
-    /// one address does not follow the machine to a new one.
+    /// Returns a message for the operator if the machine no longer has the IP address in the setting `iroh_addr`. The endpoint
+    /// stays bound to that address, and does not follow the machine to a new one. Fails if the check itself cannot be made.
     pub(crate) fn left_by_its_address(&self) -> io::Result<Option<String>> {
         let addr = self.dialer.endpoint.reach.bind_addr;
         if self.dialer.endpoint.reach.paths == Paths::Relay || addr.ip().is_unspecified() {
@@ -178,8 +178,9 @@ async fn known_otherwise(peer: &Peer, changes: &mut tokio::sync::watch::Receiver
     }
 }
 
-/// Interprets the result of binding a socket at `addr`. Only `AddrNotAvailable` means that the machine lacks the
-/// address. Any other error, such as too many open files, says nothing about the address.
+/// Interprets `opened`, the result of a test bind to the IP address of `addr`. Returns a message for the operator on
+/// `AddrNotAvailable`, which means that the machine lacks the address. Any other error, such as too many open files, says
+/// nothing about the address and is passed on.
 fn left_by(addr: SocketAddr, opened: io::Result<()>) -> io::Result<Option<String>> {
     let (ip, port) = (addr.ip(), addr.port());
     match opened {

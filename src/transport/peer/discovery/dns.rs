@@ -1,9 +1,10 @@
-//! Resolves the host names of peers with the system's resolver: at the start, and again while a peer is lost.
+//! Resolves the host names of peers with the system's resolver: at startup, and again while a peer is not connected.
 //!
 //! # Invariants
-//! - A lookup has a thread of its own, because it cannot be cancelled. Neither the runtime nor a stop waits for it.
-//! - One lookup of a name runs at a time, also after it has timed out.
-//! - A name keeps its last addresses while it does not resolve.
+//!
+//! - Each lookup runs on its own thread, because it cannot be cancelled. Neither the async runtime nor a shutdown waits for it.
+//! - Only one lookup of a name runs at a time, even if that lookup has timed out.
+//! - A name that stops resolving keeps its last addresses.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -24,10 +25,12 @@ use crate::peer::connection::dialer::Dialer;
 /// Time after which a lookup counts as failed. A late answer is still used.
 const LOOKUP_TIMEOUT_MS: u64 = 5_000;
 
-/// Pause between two checks whether a peer is lost, and the first pause between two lookups.
+/// The initial pause between two lookups of a peer's name. It is also the pause between two checks whether the peer is still
+/// connected.
 const RETRY_MIN_MS: u64 = 1_000;
 
-/// Longest pause between two lookups of an unreachable peer's name. Records of dynamic DNS are cached for longer than this.
+/// Longest pause between two lookups of an unreachable peer's name. It is still shorter than the time for which dynamic DNS
+/// records are cached.
 const RETRY_MAX_MS: u64 = 8_000;
 
 /// Resolves the host names of all peers, and keeps their addresses in the address book up to date. It never ends.
@@ -83,7 +86,8 @@ async fn keep_resolved(dialer: Dialer, key: PublicKey, name: HostName) {
     }
 }
 
-/// Waits for the running lookup, or for a new one. After a timeout the lookup stays in `running`.
+/// Resolves `name` to its addresses. If `running` holds an unfinished lookup, waits for that one instead of starting another. A
+/// lookup that times out is left in `running` for the next call.
 pub(crate) async fn resolve(name: &HostName, running: &mut Option<Lookup>) -> io::Result<Vec<SocketAddr>> {
     let mut lookup = running.take().map_or_else(|| start(name.host.clone(), name.port), Ok)?;
     let Ok(answer) = timeout(Duration::from_millis(LOOKUP_TIMEOUT_MS), &mut lookup).await else {
@@ -93,7 +97,7 @@ pub(crate) async fn resolve(name: &HostName, running: &mut Option<Lookup>) -> io
     answer.map_err(io::Error::other)?.map(in_dial_order)
 }
 
-/// Alternates the IP versions, so that a list that is cut short keeps both.
+/// Sorts and deduplicates the addresses, and interleaves IPv4 with IPv6, so that both versions remain if the list is later truncated.
 fn in_dial_order(mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     for addr in &mut addresses {
         addr.set_ip(addr.ip().to_canonical());

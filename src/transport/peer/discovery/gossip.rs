@@ -1,9 +1,9 @@
 //! Gossip: asks the known members which other nodes belong to the cluster, and at which addresses.
 //!
-//! A node that was down does not know which nodes joined meanwhile. It would learn that from the log. But if one of the new
+//! A node that was down does not know which nodes joined meanwhile. Normally it learns that from the log. But if one of the new
 //! nodes is now the leader, this node would reject it as unknown, and never get the log. So this node asks the known members
-//! whenever an unknown node calls or must be dialed. Their answers apply until this node's log has an equally new membership. An
-//! answer can only admit nodes: a member that is missing from it stays admitted.
+//! whenever an unknown node calls or must be dialed. It uses their answers until its own log has a membership that is at least
+//! as new. An answer can only admit nodes: a member that is missing from it stays admitted.
 //!
 //! The members are also asked if a node does not answer at its known addresses. If two nodes have both changed addresses,
 //! neither can reach the other, but each has announced itself to the remaining nodes. The addresses in an answer are only hints,
@@ -13,10 +13,10 @@
 //! new node rejects the leader as unknown, the leader asks the other members to send the membership to the new node.
 //!
 //! # Invariants
-//! - Only admitted nodes are asked, and only their answers are used. The answer of a peer that is only declared in the settings
-//!   is used only by a node that knows of no cluster yet.
-//! - Unknown callers and unreachable nodes cause at most one round of queries in [`limits::VOUCHING_INTERVAL_MS`], however many
-//!   they are.
+//!
+//! - Only admitted nodes are asked, and only their answers are used. If a peer is known only from the settings, its answer is
+//!   used only while this node knows of no cluster.
+//! - Any number of unknown callers and unreachable nodes cause at most one round of queries per [`limits::VOUCHING_INTERVAL_MS`].
 
 use std::time::Duration;
 
@@ -40,12 +40,13 @@ pub struct Gossip {
 }
 
 impl Gossip {
-    /// Gossips over this node's connections.
+    /// Creates a `Gossip` that sends over the connections of `dialer`.
     pub fn new(dialer: Dialer) -> Self {
         Self { dialer }
     }
 
-    /// Asks the members whenever the address book requests it. It never returns.
+    /// Queries the members for the cluster's membership and addresses, each time that `AddressBook::have_members_asked` requests
+    /// it. The future never completes.
     pub fn ask_members(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             loop {
@@ -56,7 +57,8 @@ impl Gossip {
         })
     }
 
-    /// Returns the membership with each node's addresses from its last hello, and with this node's current addresses.
+    /// Returns `membership` with up-to-date addresses. Each other node gets the addresses from its last hello message, if there
+    /// was one, and this node gets its current addresses.
     pub(crate) fn members_where_they_are(&self, membership: &StoredMembership) -> Members {
         let mut members = Members::of(membership);
         for (node_id, info) in &mut members.nodes {
@@ -71,8 +73,8 @@ impl Gossip {
         members
     }
 
-    /// Asks each member once, except those that are known to be unreachable. An answer that does not arrive in time is
-    /// ignored.
+    /// Asks each member once for the cluster's membership, and records the answers in the address book. Skips members that are
+    /// known to be unreachable, and ignores late answers.
     async fn ask_who_belongs(&self) {
         let limit = self.dialer.endpoint.timeouts.connect + self.dialer.endpoint.timeouts.rpc;
         let is_lost = |peer: &Peer| {
@@ -100,12 +102,12 @@ impl Gossip {
         futures::future::join_all(answers).await;
     }
 
-    /// Asks the other members to send the membership to a new node that has rejected this node as unknown. Returns whether one
-    /// of them succeeded. The new node accepts only a member whose ticket it was given.
+    /// Asks the other members to send the membership to `newcomer`, a new node that has rejected this node as unknown. Returns
+    /// whether any of them succeeded. All are asked, because the new node accepts only a member whose ticket it was given.
     pub(crate) async fn ask_members_to_gossip(&self, newcomer: &Peer) -> bool {
         let others =
             self.dialer.endpoint.book.members().into_iter().filter(|node_id| *node_id != newcomer.node_id);
-        // This node may have to dial the member, which then dials the new node.
+        // Allow time for two dials: this node may have to dial the member, which then dials the new node.
         let limit = 2 * self.dialer.endpoint.timeouts.connect + self.dialer.endpoint.timeouts.rpc;
         let sent = others.map(|node_id| async move {
             let member = self.dialer.callee(node_id);
@@ -115,8 +117,9 @@ impl Gossip {
         sent.collect::<FuturesUnordered<_>>().any(async |sent| sent).await
     }
 
-    /// Sends the membership to a new node, and returns whether that succeeded. The new node must admit this one. The
-    /// connection is closed afterwards, because this node does not admit the new node before it is a member.
+    /// Sends `members` to a new node on a temporary connection, and returns whether that succeeded. It succeeds only if the new
+    /// node already admits this node. The connection is closed afterwards, because this node does not admit the new node before
+    /// it is a member.
     pub(crate) async fn gossip_to(&self, newcomer: &Peer, members: Members) -> bool {
         let limit = self.dialer.endpoint.timeouts.connect;
         let sent = tokio::time::timeout(limit, async {
@@ -130,8 +133,8 @@ impl Gossip {
         matches!(sent.await, Ok(Some(())))
     }
 
-    /// Sends the membership to a node that this leader is about to add. The new node may know no other member, but must admit
-    /// the next leader if this one dies before it has replicated the log.
+    /// Sends the membership to a node that this leader is about to add. That node may know no other member. It needs the list to
+    /// accept the next leader, in case this leader dies before replicating the log to it.
     pub(crate) async fn send_members(&self, connection: Connection) {
         let mut members = self.dialer.endpoint.book.logged_members();
         let own = self.dialer.endpoint.own_peer();
@@ -140,7 +143,7 @@ impl Gossip {
         report_members(&connection, self.dialer.endpoint.timeouts.rpc, members).await;
     }
 
-    /// Applies a membership that another node has sent without being asked.
+    /// Records in the address book a membership that a peer has sent unasked. It is ignored unless the peer's key is admitted.
     pub(crate) fn hear_of_members(&self, connection: &Connection, members: Members) {
         if let Some(by) = self.dialer.endpoint.book.admitted(&public_key(&connection.remote_id())) {
             self.dialer.endpoint.book.vouched(by, members);

@@ -1,12 +1,14 @@
-//! NAT traversal without an outside service: this node reports to each member the address from which that member's packets arrive.
+//! NAT traversal without an outside service: this node tells each member from which address that member's packets arrive. The
+//! member then announces that address as its own.
 //!
 //! A report is sent once for each such address, and again after the member restarts. So the member keeps announcing an address
 //! for as long as any other member uses it. A report is repeated while the member does not announce the address.
 //!
 //! # Invariants
-//! - Only an address from which datagrams keep arriving is reported. iroh keeps a path for a while after the peer has left it.
-//! - A node behind NAT keeps dialing the members that it has lost. Otherwise its router would drop the packets of a member that
-//!   returns while no relay is up.
+//!
+//! - An address is reported only if datagrams keep arriving from it, because iroh keeps a path for a while after the peer has left it.
+//! - A node behind NAT keeps dialing unreachable members. Otherwise its router would drop the packets of a member that returns
+//!   while no relay is up.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -27,13 +29,14 @@ use crate::wire::messages::ReportObservedAddress;
 /// Pause between two checks of the path to a member.
 const CHECK_INTERVAL_MS: u64 = 500;
 
-/// Pause before a report is repeated if the member still does not announce the reported address. Release 0.1.1 drops all reports.
+/// Pause before this node tells a member its observed address again, if the member still does not announce that address. A
+/// member on release 0.1.1 ignores these reports, so it may get one at this interval indefinitely.
 const REPEAT_INTERVAL_MS: u64 = 5_000;
 
 /// Pause before a member that has refused this node is dialed again.
 const REFUSED_PAUSE_MS: u64 = 30_000;
 
-/// The last report to a member.
+/// The last report that told a member from which address its packets arrive.
 struct Sent {
     addr: SocketAddr,
     /// The boot number of the member's process. After a restart, the member needs the report again.
@@ -65,7 +68,7 @@ async fn keep_reporting(dialer: Dialer, node_id: NodeId) {
         aspen_raft::ticks::pause(Duration::from_millis(CHECK_INTERVAL_MS)).await;
         let Some(key) = dialer.book().lookup(node_id).map(|peer| peer.info.public_key) else { continue };
         if dialer.links.connections_of(key).is_empty() && !dialer.endpoint.observed.get().is_empty() {
-            // The dialer logs a failure.
+            // A failed dial is not logged here, because the dialer logs it.
             let dialed = dialer.connection(node_id, ConnectionClass::Control).await;
             if dialed.is_err_and(|error| error.is_refusal()) {
                 tokio::time::sleep(Duration::from_millis(REFUSED_PAUSE_MS)).await;
@@ -98,14 +101,15 @@ async fn keep_reporting(dialer: Dialer, node_id: NodeId) {
     }
 }
 
-/// Returns the address from which a peer's datagrams arrive, and their number summed over all its connections (see [`observe`]).
-/// iroh selects the same path on each connection.
+/// Returns the address from which a peer's datagrams arrive, and the datagram count summed over all connections to the peer (see
+/// [`observe`]). One address stands for all of them, because iroh selects the same path on each connection.
 fn observe_all(dialer: &Dialer, key: PublicKey) -> Option<(SocketAddr, u64)> {
     let connections = dialer.links.connections_of(key);
     connections.iter().filter_map(observe).reduce(|(addr, sum), (_, count)| (addr, sum + count))
 }
 
-/// Records the address under which the peer of a connection sees this node.
+/// Handles a peer's report that this node's packets arrive from `addr`, by recording that address. The report is ignored unless
+/// the peer's key is admitted.
 pub(crate) fn receive_report(dialer: &Dialer, connection: &Connection, addr: SocketAddr) {
     let Some(by) = dialer.book().admitted(&public_key(&connection.remote_id())) else { return };
     let is_connected = |node_id| {

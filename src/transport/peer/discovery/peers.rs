@@ -1,4 +1,4 @@
-//! Gives the services of the crate `raft` what the transport knows about other nodes.
+//! Implements the `Peers` trait, through which the services in the `raft` crate use the transport's knowledge of other nodes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,19 +17,20 @@ use crate::peer::connection::dialer::Dialer;
 use crate::peer::connection::errors::LinkError;
 use crate::peer::connection::links::ConnectionClass;
 
-/// The other nodes, as this node's connections and its address book show them.
+/// Implements `Peers`: answers questions about the other nodes from this node's connections and address book.
 pub struct KnownPeers {
     dialer: Dialer,
 }
 
 impl KnownPeers {
-    /// The peers of this dialer.
+    /// Creates a `KnownPeers` that uses the connections and address book of `dialer`.
     pub fn new(dialer: Dialer) -> Self {
         Self { dialer }
     }
 
-    /// Connects to a node that is about to be added. That node was given the ticket of some member, so it may know only that
-    /// member and not this node.
+    /// Connects to a node that is about to be added to the cluster, and sends it the membership. The node may know only the
+    /// member whose ticket it was given, and so reject this node. In that case, this asks the other members to introduce this
+    /// node, and dials again.
     async fn meet(&self, peer: &Peer) -> Result<(), LinkError> {
         // Forget an earlier refusal, so that it is not returned in place of a new dial.
         self.dialer.links.note_admitted_by(peer.node_id);
@@ -92,7 +93,7 @@ impl Peers for KnownPeers {
     }
 
     async fn connect(&self, node_id: NodeId) -> bool {
-        // A dial has its own timeout.
+        // No timeout is needed here, because a dial has its own.
         let is_met = self.dialer.connection(node_id, ConnectionClass::Control).await.is_ok();
         if is_met {
             self.dialer.links.note_admitted_by(node_id);

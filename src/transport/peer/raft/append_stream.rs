@@ -1,4 +1,4 @@
-//! Opens a stream of appends to a follower, and names the ways in which it fails.
+//! Opens a stream of AppendEntries requests to a follower, and converts transport failures into openraft's RPC errors.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::peer::connection::call::{CallError, open_raw_stream};
 use crate::wire::messages::AppendStream;
 use crate::wire::raft::AppendReply;
 
-/// The code that a connection is closed with when its answers stop coming.
+/// The QUIC close code for a connection on which the follower has stopped answering appends.
 pub(crate) const STALLED: u32 = 408;
 
 pub(crate) type RpcError = RPCError<TypeConfig>;

@@ -1,6 +1,7 @@
-//! Requests of this node's clients, carried to the leader on one shared stream for each class of traffic.
+//! Forwards the requests of this node's clients to the leader. Each class of traffic has one stream, which its requests share.
 //!
-//! A lease renewal or a read index must never wait behind values, and a small write never behind a large one.
+//! The classes are separate because a lease renewal or a read index must never wait behind writes of values. Likewise, a small
+//! write must never wait behind a large one.
 
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
@@ -28,10 +29,11 @@ use crate::wire::mux::{FORWARD_BATCH_MAX_COUNT, Numbered, Payload};
 
 type LeaderStream = RequestStream<ForwardRequest, ForwardAnswer>;
 
-/// The requests that share a stream. QUIC sends packets of a connection's streams in turn.
+/// A class of forwarded requests. Each class has its own stream. QUIC interleaves the packets of a connection's streams, so one
+/// class does not hold up another.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum Traffic {
-    /// Requests without values, on which leases and reads depend.
+    /// Latency-sensitive requests that carry no values, such as read indexes and lease renewals.
     Urgent,
     Small,
     Bulk,
@@ -52,8 +54,9 @@ impl Traffic {
         }
     }
 
-    /// The most requests that may be queued for a stream of this class. The queue for large requests holds only one, because
-    /// each may have megabytes. The others wait in their callers' tasks, where their memory counts toward the node's limit.
+    /// The most requests that may be queued for a stream of this class. The `Bulk` queue holds only one, because each such
+    /// request may have megabytes. Further requests wait in their callers' tasks, where they count toward the node's memory
+    /// limit.
     fn queued_max_count(self) -> usize {
         match self {
             Self::Urgent | Self::Small => FORWARD_BATCH_MAX_COUNT,
@@ -97,8 +100,9 @@ impl Forwarder for Forwarding {
     }
 }
 
-/// The open streams to other nodes. Each is stored with the value that the dialer's count of replaced connections had when the
-/// stream was opened. Once that count has risen, the stream takes no new requests.
+/// The open forwarding streams, by target node and traffic class. Each is stored with the value of `Links::replacements` at the
+/// time that it was opened. Once that count has risen, the stream's connection may have been replaced, so the stream takes no
+/// new requests.
 #[derive(Default)]
 struct LeaderStreams(Mutex<HashMap<StreamKey, (LeaderStream, u64)>>);
 
@@ -107,8 +111,8 @@ impl LeaderStreams {
         usable(self.lock().get(&key), replacements)
     }
 
-    /// Returns the stream for `key` if another task has opened one meanwhile, and otherwise opens one with `open`. The caller
-    /// has just checked that the connection is open.
+    /// Returns the stored stream for `key` if it is usable, because another task may have just opened it. Otherwise calls
+    /// `open`, and stores the new stream. The caller has just checked that the connection is open.
     fn open(&self, key: StreamKey, replacements: u64, open: impl FnOnce() -> LeaderStream) -> LeaderStream {
         let mut streams = self.lock();
         usable(streams.get(&key), replacements).unwrap_or_else(|| {
@@ -129,7 +133,7 @@ fn usable(kept: Option<&(LeaderStream, u64)>, replacements: u64) -> Option<Leade
 }
 
 impl Forwarding {
-    /// Forwards over this node's connections.
+    /// Creates a forwarder that sends over the connections of `dialer`.
     pub fn new(dialer: Dialer) -> Self {
         Self { dialer, streams: Arc::default() }
     }
@@ -187,7 +191,8 @@ impl Forwarding {
     }
 }
 
-/// Opens a stream on a connection to a node, within `timeout`.
+/// Returns a request stream to `node_id` at once, and opens its QUIC stream on `connection` in the background. If that takes
+/// longer than `timeout`, the queued requests fail.
 fn open_stream(node_id: NodeId, traffic: Traffic, connection: Connection, timeout: Duration) -> LeaderStream {
     let opened = async move {
         let opened = open_raw_stream(&connection, timeout, ForwardStream.into());
@@ -196,7 +201,7 @@ fn open_stream(node_id: NodeId, traffic: Traffic, connection: Connection, timeou
     RequestStream::open(node_id, traffic.queued_max_count(), opened)
 }
 
-/// Answers what another node forwards on a stream.
+/// Serves a stream of requests that another node forwards: passes each request to `handler`, and sends back its answer.
 pub(crate) async fn serve(
     send: SendStream,
     recv: RecvStream,

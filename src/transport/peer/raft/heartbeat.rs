@@ -1,12 +1,13 @@
 //! The stream of heartbeats to one node, which stays open from one heartbeat to the next.
 //!
-//! An idle cluster sends little but heartbeats, and opening a stream costs more than the heartbeat itself. A
-//! stream is reused only after its last request was answered, so that a late answer is never mistaken for that of
-//! another heartbeat.
+//! An idle cluster sends little but heartbeats, and opening a stream costs more than the heartbeat itself. A stream is reused
+//! only after its last request was answered, so that a late answer is never mistaken for that of another heartbeat.
 //!
 //! # Invariants
+//!
 //! - At most one heartbeat is in flight.
-//! - A late answer ends only the stream. The follower may just be slow, and a new handshake would slow it further.
+//! - A heartbeat that times out closes only the stream, not the connection. The follower may just be slow, and a new handshake
+//!   would slow it further.
 
 use std::time::{Duration, Instant};
 
@@ -27,7 +28,7 @@ struct OpenStream {
     connection: Connection,
     requests: SendStream,
     results: mpsc::Receiver<AppendReply>,
-    /// When its last answer arrived.
+    /// When the last answer on this stream arrived.
     answered_at: Option<Instant>,
 }
 
@@ -53,7 +54,7 @@ impl HeartbeatStream {
             tokio::time::timeout(timeout, stream.exchange(Append { request: request.into(), view })).await;
         let answer = answer.map_err(|_| broken("the peer did not answer in time"))??;
         stream.answered_at = Some(Instant::now());
-        // A refusal is the last answer of a stream.
+        // Keep the stream for the next heartbeat only if this one was accepted. The follower ends the stream after a refusal.
         self.0 = answer.is_ok().then_some(stream);
         Ok(answer)
     }

@@ -1,8 +1,9 @@
-//! openraft's network over the transport.
+//! Implements openraft's network traits on top of Aspen's peer connections.
 //!
 //! # Invariants
-//! - A peer that cannot be reached is an error, never a granted pre-vote.
-//! - A stream of appends whose answers and data stop moving is given up, and its connection closed.
+//!
+//! - A peer that cannot be reached yields an error. It never counts as granting a pre-vote.
+//! - If a stream of appends gets no answers and moves no data, it is abandoned and its connection is closed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -40,12 +41,12 @@ use crate::wire::frame::send_message;
 use crate::wire::messages::{Append, CastPreVote, CastVote, RaftRpcProtocol, TransferLeadership};
 use crate::wire::raft::{AppendReply, append_result};
 
-/// Time without a request after which the leader ends a stream of appends. Otherwise the follower would end the stream, which
-/// would count as a failure.
+/// The leader ends a stream of appends after this long without a request. Otherwise the follower would end the idle stream, and
+/// the leader would count that as a failure.
 const IDLE: Duration = Duration::from_millis(limits::STREAM_IDLE_MS);
 
-/// The number of times that a stream of appends checks whether it is idle or stalled, within the shorter of the idle and stall
-/// timeouts. The stream polls, because notifying it of each request would wake its task once more for each write.
+/// How many times per timeout a stream of appends checks whether it is idle or stalled. The timeout is the shorter of the idle
+/// and stall timeouts. The stream polls, because notifying it of each request would cost one more task wakeup per write.
 const CHECKS_PER_TIMEOUT: u32 = 4;
 
 /// Creates Raft's client for each other node.
@@ -53,7 +54,7 @@ const CHECKS_PER_TIMEOUT: u32 = 4;
 pub struct Network(Dialer);
 
 impl Network {
-    /// Raft's network over this node's connections.
+    /// Creates Raft's network, which sends over the connections of `dialer`.
     pub fn new(dialer: Dialer) -> Self {
         Self(dialer)
     }
@@ -76,7 +77,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 }
 
-/// Raft's client of one other node.
+/// The client through which Raft sends its RPCs to one other node.
 pub struct PeerClient {
     dialer: Dialer,
     target: NodeId,
@@ -154,8 +155,8 @@ impl PeerClient {
     }
 }
 
-/// Sends requests as they come. It counts a request before it sends it, so that an answer never comes
-/// before its request is counted.
+/// Writes each append request from `input` to the QUIC stream, until `input` ends or a write fails. It increments `sent` before
+/// each write, so that an answer never arrives before its request is counted.
 async fn pump<S>(mut input: S, mut requests: SendStream, sent: Arc<AtomicU64>)
 where
     S: Stream<Item = AppendRequest> + Unpin,
@@ -189,7 +190,7 @@ impl AppendPipe {
         let began = Instant::now();
         // Postpone the first check by one period. An immediate tick would wake the thread again after each answer.
         self.check.reset_at(began + self.check.period());
-        // The stall timer starts when a check first finds an unanswered request.
+        // This future is lazy: its timer starts only when it is first polled below, once an answer is outstanding.
         let mut stall = std::pin::pin!(stalled(&self.connection, self.stall));
         // Whether an answer is outstanding. A stream is opened only to send a request, so count at least one, even if the
         // sending task has not counted it yet.
@@ -225,7 +226,7 @@ impl AppendPipe {
 
 impl NetBackoff<TypeConfig> for PeerClient {
     fn backoff(&self) -> Option<Backoff> {
-        // A peer that restarts is back within a second, and a dial costs little.
+        // Keep the retry pauses short, because a peer that restarts is back within a second, and a dial costs little.
         let steps = [50, 100, 200].into_iter().chain(std::iter::repeat(300));
         Some(Backoff::new(steps.map(Duration::from_millis)))
     }
@@ -258,8 +259,8 @@ impl NetStreamAppend<TypeConfig> for PeerClient {
                 // A refusal or an error ends the stream.
                 let goes_on = matches!(result, Ok(Ok(_)));
                 // If a connection was replaced, end this stream once all its requests are answered, so that Raft's next stream
-                // uses the new connection. The old connection does not end the stream, because it stays open for forwarded
-                // requests.
+                // uses the new connection. The stream would not end by itself, because the old connection stays open for
+                // forwarded requests.
                 let moves = replacements.load(Ordering::Acquire) > opened_at
                     && pipe.sent.load(Ordering::Acquire) == pipe.received;
                 Some((result, (goes_on && !moves).then_some(pipe)))
@@ -320,7 +321,7 @@ impl NetSnapshot<TypeConfig> for PeerClient {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let sent = super::snapshot::send(&self.dialer, self.target, vote, snapshot, cancel).await;
-        // A cancelled transfer is not counted, because the peer did not fail.
+        // Leave a cancelled transfer out of the metrics, because it is not a failure of the peer.
         if !matches!(sent, Err(StreamingError::Closed(_))) {
             Traffic::Rpc(Rpc::Snapshot).count(sent.is_ok());
         }

@@ -1,9 +1,10 @@
-//! Sends snapshots from a file, in chunks, on a connection of their own.
+//! Sends snapshot files in chunks, on a dedicated connection.
 //!
-//! The leader offers a snapshot, and the receiver answers with the offset from which it needs it. An interrupted
+//! The leader offers a snapshot, and the receiver answers with the offset of the first byte that it lacks. An interrupted
 //! transfer therefore resumes where it stopped. A snapshot that is still being written is sent as it grows.
 //!
 //! # Invariants
+//!
 //! Each chunk has a timeout, and so has the installation. A transfer as a whole has none, because links can be slow.
 
 use std::time::Duration;
@@ -29,42 +30,44 @@ use crate::wire::raft::SnapshotReply;
 
 pub(crate) mod receive;
 
-/// Time for the next chunk of a snapshot to arrive. The leader waits equally long for a chunk to be written to its
-/// file, and for the receiver to accept it.
+/// The timeout for each chunk of a snapshot. The receiver waits this long for the next chunk. The leader waits this long for the
+/// next chunk to appear in its snapshot file, and for the receiver to accept it.
 const WIRE_SNAPSHOT_CHUNK_TIMEOUT_MS: u64 = 15_000;
 
-/// Time for the receiver to verify and install a small snapshot.
+/// The base timeout for the receiver to verify and install a snapshot. Larger snapshots get more time, according to
+/// `INSTALL_BYTES_PER_S`.
 const INSTALL_TIMEOUT_MS: u64 = 30_000;
 
-/// The installation timeout grows by a second for this many bytes of a snapshot. Even an SD card is faster, and QUIC
-/// notices a dead peer sooner.
+/// The assumed installation speed: the installation timeout grows by one second per this many bytes of snapshot. Even an SD card
+/// is faster. A long timeout does no harm, because QUIC notices a dead peer sooner.
 const INSTALL_BYTES_PER_S: u64 = 1024 * 1024;
 
 /// The most chunks that may be queued for the stream.
 const CHUNKS_QUEUED_MAX_COUNT: usize = 8;
 
-/// Time to wait for the answer of a receiver that has stopped accepting chunks. It is short, because the receiver sends
-/// its answer before it stops.
+/// How long the sender waits for the receiver's final answer after sending a chunk has failed. It is short, because a receiver
+/// sends that answer before it stops accepting chunks.
 const LAST_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The prefix of a receiver's answer if the snapshot fails its checks. It must stay stable.
+/// The prefix of the error that a receiver returns if the snapshot fails verification. The sender matches on this text, so it
+/// must stay stable.
 const ARRIVED_CORRUPT: &str = "it arrived corrupt or incomplete";
 
-/// The prefix of an error in reading the sender's own file.
+/// The prefix of the error message if the sender cannot read its own snapshot file.
 const UNREADABLE: &str = "the snapshot cannot be read";
 
 type Snapshot = SnapshotOf<TypeConfig, SnapshotData>;
 
-/// The receiver's vote, or why the transfer has failed. It is `Ok(None)` if the receiver dropped the offer without a
-/// reply.
+/// The result of offering a snapshot: the receiver's vote once the transfer has finished, or why the transfer failed. It is
+/// `Ok(None)` if the receiver dropped the offer without a reply.
 type Offered = Result<Option<Vote>, String>;
 
-/// The announced length of a snapshot.
+/// The length of a snapshot, as the sender announces it before the transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 pub(crate) enum Length {
     #[display("{}", ByteSize(*_0))]
     Exactly(u64),
-    /// The snapshot still grows, and an empty chunk marks its end.
+    /// An upper limit on the length, for a snapshot that is still being written. An empty chunk marks its end.
     #[display("up to {}", ByteSize(*_0))]
     AtMost(u64),
 }
@@ -89,8 +92,8 @@ pub(crate) async fn send(
             dialer.connection(target, ConnectionClass::Snapshot).await.map_err(|error| error.to_string())?;
         let transfer = Transfer { dialer, connection, target, vote, snapshot };
         let sent = transfer.run().await;
-        // The receiver verifies each chunk anyway. So the sender reads its file again to verify it only if a corrupt file may
-        // have caused the failure.
+        // Verify the local snapshot file only if the failure suggests that the file is corrupt. It need not be read again
+        // otherwise, because the receiver verifies each chunk.
         if sent.as_ref().is_err_and(|reason| blames_file(reason))
             && transfer.reader().is_current_snapshot(&transfer.snapshot.snapshot)
         {
@@ -145,7 +148,7 @@ impl Transfer<'_> {
         &self.dialer.hellos.storage.reader
     }
 
-    /// Rebuilds the snapshot if it is corrupt.
+    /// Verifies the local snapshot file. If it is corrupt, tries to write a new snapshot, and returns an error.
     async fn verify(&self) -> Result<(), String> {
         let checked = self.reader().check_snapshot(&self.snapshot).await;
         checked.map_err(|corruption| format!("it is corrupt: {corruption}"))
@@ -183,7 +186,8 @@ impl Transfer<'_> {
         mut answers: mpsc::Receiver<OfferAnswer>,
     ) -> Offered {
         let len = length.max_bytes();
-        // The receiver may still be installing what the last attempt has sent.
+        // Wait for as long as an installation may take, because the receiver may still be installing the snapshot from the
+        // previous attempt.
         let offset = match in_install_time(len, answers.recv()).await? {
             None => return Ok(None),
             Some(OfferAnswer::Ended(installed)) => return installed.map(Some),
@@ -204,7 +208,7 @@ impl Transfer<'_> {
         }
     }
 
-    /// Sends the snapshot from its start, as release 0.1.1 expects it.
+    /// Sends the whole snapshot from its first byte, without offering it first. This is the fallback for a receiver of release 0.1.1.
     async fn send_all(&self) -> SnapshotReply {
         self.verify().await?;
         let len = self.snapshot.snapshot.len();
@@ -259,7 +263,7 @@ fn install_timeout(len: u64) -> Duration {
     Duration::from_millis(INSTALL_TIMEOUT_MS) + Duration::from_secs(len / INSTALL_BYTES_PER_S)
 }
 
-/// Waits for as long as the installation of a snapshot of `len` bytes may take.
+/// Awaits `work` with the installation timeout for a snapshot of `len` bytes.
 async fn in_install_time<T, E: ToString>(
     len: u64,
     work: impl Future<Output = Result<T, E>>,

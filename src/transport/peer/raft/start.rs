@@ -10,10 +10,12 @@ use futures::future::BoxFuture;
 use super::network::Network;
 use crate::peer::connection::dialer::Dialer;
 
-/// Runs [`start::start`] over a dialer's connections, and gives the dialer its guard.
+/// Starts Raft with [`start::start`], using the connections of `dialer` as its network. Then gives the dialer its rollback
+/// guard, which needs the running Raft.
 ///
 /// # Errors
-/// [`RaftStartError`] if the settings or what is stored are not valid.
+///
+/// [`RaftStartError`] if the settings or the stored data are invalid.
 pub fn start_raft(
     settings: &RaftSettings,
     dialer: Dialer,

@@ -35,7 +35,7 @@ use crate::wire::{self, raft::append_reply};
 /// stream earlier.
 const STREAM_ABANDONED_MS: u64 = limits::STREAM_IDLE_MS * 2;
 
-/// Answers the streams of admitted nodes.
+/// Serves the RPCs that admitted nodes send, with one task for each QUIC stream.
 #[derive(Clone)]
 pub(super) struct RpcServer {
     pub(super) dialer: Dialer,
@@ -60,7 +60,7 @@ impl RpcServer {
                     let (server, connection, handlers) = (self.clone(), connection.clone(), handlers.clone());
                     let peer = connection.remote_id().fmt_short().to_string();
                     let is_snapshot = protocol_of(&connection) == ALPN_SNAPSHOT;
-                    // Spawning and joining would copy this future of 14 kB many times if it were not boxed.
+                    // Box this future, because it has 14 kB, and spawning and joining would otherwise copy it many times.
                     streams.spawn(Box::pin(async move {
                         let served = if is_snapshot {
                             serve_snapshot_stream(server.check_leader(&connection), send, recv, handlers).await
@@ -195,16 +195,17 @@ struct Appends {
     check: LeaderCheck,
     connection: Connection,
     handlers: Handlers,
-    /// When its last heartbeat arrived.
+    /// When the last heartbeat on this stream arrived.
     heartbeat_at: Option<Instant>,
 }
 
 impl Appends {
-    /// Returns the next request that may be passed to Raft. `None` ends the stream.
+    /// Reads the next append request, and checks that this node may accept it. Returns `None` to end the stream: if it closes,
+    /// fails or stalls, if the rollback guard refuses the request, or if the disk is full.
     async fn next(&mut self) -> Option<AppendEntriesRequest<TypeConfig>> {
         let Handlers { disk, consensus, reader, .. } = &self.handlers;
-        // The leader ends an idle stream itself. A stream that stalls for longer was abandoned, perhaps in
-        // the middle of a message.
+        // Give up if nothing arrives for `STREAM_ABANDONED_MS`. The leader ends an idle stream sooner than that, so it must have
+        // abandoned this one, perhaps in the middle of a message.
         let received = tokio::select! {
             biased;
             received = read_message::<Append>(&mut self.recv) => received,
@@ -229,7 +230,7 @@ impl Appends {
     }
 }
 
-/// Feeds a stream of append-entries to Raft, and its results back, in order.
+/// Passes each AppendEntries request on a stream to Raft, and sends Raft's results back in the same order.
 async fn append(
     check: LeaderCheck,
     connection: Connection,

@@ -1,11 +1,12 @@
-//! Limits the memory that the keys of unknown callers take.
+//! Screening: limits the memory that iroh spends on the keys of unknown callers.
 //!
-//! For each connection whose handshake iroh completes, it keeps about 200 bytes for the caller's key until the process exits. So
-//! after `UNSCREENED_MAX_COUNT` unknown callers, connections are screened: one is passed to iroh only if its key is known. Any
-//! other caller is disconnected, but may first present a ticket, vouchers or the cluster secret. If that proof is valid, its key
-//! passes the screening at its next attempt.
+//! For each handshake that iroh completes, it keeps about 200 bytes for the caller's key until the process exits. So after
+//! `UNSCREENED_MAX_COUNT` unknown callers, this node passes a connection to iroh only if the caller's key is known. Any other
+//! caller is disconnected. It may first present a ticket, the cluster secret, or vouchers (member lists that members have
+//! signed). If that proof is valid, its key passes the screening at its next attempt.
 //!
 //! # Invariants
+//!
 //! Screening never admits a caller. One that passes still goes through all the usual checks.
 
 use std::collections::VecDeque;
@@ -29,18 +30,20 @@ use crate::wire::frame::read_first_within;
 use crate::wire::messages::REFUSED;
 use crate::wire::protocols::{Proof, Protocol};
 
-/// Connections of unknown keys that iroh is given before screening begins. They take 4 MB, and a flood at the rate
-/// limit needs 17 minutes to reach this number.
+/// The number of connections from unknown keys that iroh may complete before this node starts to screen such callers out. iroh
+/// keeps 4 MB for that many keys. A flood at the rate limit needs 17 minutes to reach this number.
 pub(crate) const UNSCREENED_MAX_COUNT: u64 = 20_000;
 
-/// The most keys that are remembered for having presented a ticket or the secret. The oldest one is forgotten first.
+/// The most keys that screening remembers as having presented a valid ticket or secret, so that they pass at their next attempt.
+/// The oldest key is forgotten first.
 const SCREENED_KEYS_MAX_COUNT: usize = 1_024;
 
-/// Pause between two checks whether a caller has presented its key in the handshake. Screening must poll, because iroh reports
-/// that event only for a connection that has been passed to it.
+/// Pause between two checks whether a caller has presented its key in the handshake. Polling is needed, because iroh reports
+/// that event only after screening has handed the connection over to it.
 const KEY_POLL_INTERVAL_MS: u64 = 5;
 
-/// Counts unknown callers, and screens those beyond the limit.
+/// Once `UNSCREENED_MAX_COUNT` unknown callers have connected, rejects further unknown keys before iroh completes their
+/// handshake and spends memory on them.
 pub(crate) struct Screening {
     endpoint: Arc<NodeEndpoint>,
     handlers: Handlers,
@@ -56,7 +59,9 @@ impl Screening {
         self.endpoint.unknown_count.load(Ordering::Relaxed) >= UNSCREENED_MAX_COUNT
     }
 
-    /// Returns whether iroh may be given a connection, and closes the connection if not. The caller must set a timeout.
+    /// Returns whether an incoming connection passes the screening, so that iroh may complete its handshake. Otherwise closes
+    /// the connection. An unknown caller that presents a valid proof is closed too, but passes at its next attempt. Call this
+    /// with a timeout.
     pub(super) async fn passes(
         &self,
         connection: &IncomingZeroRttConnection,
@@ -140,8 +145,8 @@ impl Screening {
         self.handlers.reader.knows_ticket(&request.secret.hash()).ok()
     }
 
-    /// Returns the code and the reason with which to refuse a client, or `None` if the newest state knows its key or
-    /// its ticket.
+    /// Reads a client's hello, and returns `None` if the cluster's newest state knows the client's key or ticket. Otherwise
+    /// returns the code and reason with which to close the connection.
     async fn refusal_of_client(
         &self,
         connection: &IncomingZeroRttConnection,

@@ -1,11 +1,13 @@
-//! Asks other nodes for their statements in periodic rounds, and answers their requests. A statement has what a node knows of
-//! recoveries, and its testimony: a report on its log and on known rollbacks.
+//! Asks other nodes for their statements in periodic rounds, and answers their requests. A statement lists the runs of
+//! `aspen-node recover` that its sender knows of. It also has the sender's testimony: a report on its log and on known
+//! rollbacks.
 //!
 //! # Invariants
+//!
 //! - The first round ends when all nodes have answered, or after [`ASK_TIMEOUT`].
 //! - Nothing is sent while this node has a leader, all members are connected, and there is no new recovery or proof of a rollback.
-//! - A busy node asks less often, but not while it is starting or is asked by a node that is starting (ADR 0064, rule 3).
-//! - A testimony counts only from a member, or from a machine that the settings name.
+//! - A busy node asks less often, unless it is starting or a starting node asks it (ADR 0064, rule 3).
+//! - A testimony is used only if it comes from a member, or from a machine that is listed in the settings.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -36,20 +38,22 @@ use crate::ticket::node::{endpoint_addr, public_key};
 use crate::wire::frame::{read_first_within, write_message};
 use crate::wire::messages::{ALPN_RECOVERY, connect};
 
-/// The shortest time between two rounds of exchanges. It keeps the rounds below the rate limit for unknown callers.
+/// The shortest time between two rounds of asking the other nodes about recoveries and rollbacks. It keeps these calls below the
+/// other nodes' rate limit for unknown callers.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The shortest time between two rounds on a node that its cluster does not admit. The members limit the rate of unknown
-/// callers, and such a node must leave enough of that limit to apply for a node ID.
+/// Replaces `ROUND_INTERVAL` on a node that is waiting to join its cluster. The members rate-limit such a node as an unknown
+/// caller. Its rounds must leave enough of that limit for it to apply for a node ID.
 const OUTSIDE_ROUND_INTERVAL: Duration = Duration::from_secs(4);
 
-/// Pause before a member that could not be dialed is dialed again in the first round. The network may just be coming up.
-/// Later rounds dial once, because each dial costs a handshake if another node has taken the member's address.
+/// Pause before an unreachable member is dialed again during the first round after startup, when the network may still be coming
+/// up. Later rounds dial only once, because each dial costs a handshake if another node has taken the member's address.
 const REDIAL_PAUSE: Duration = Duration::from_millis(400);
 
 impl SplitWatch {
-    /// Exchanges statements, round after round, with the members that are not connected. It asks all known members at the start,
-    /// and after this node's decision on a recovery has changed.
+    /// Exchanges statements about recoveries and rollbacks with other nodes, in endless rounds. A round normally asks only the
+    /// members that are not connected. It asks all known members at startup, while there is no leader, and after this node's
+    /// decision on a recovery has changed.
     pub(super) async fn keep_asking(&self) {
         let guard = self.inputs.dialer.guard();
         let replica = &self.inputs.replica;
@@ -75,8 +79,8 @@ impl SplitWatch {
             self.step(Event::Asked(&round));
             let pause = async {
                 sleep_until((began + interval).into()).await;
-                // Only a node that has finished starting takes the longer pause. Answers expire, and a starting node needs
-                // current ones to decide which node to support.
+                // Only a node that has finished starting extends its pause when it is busy. A starting node needs fresh answers
+                // to decide which candidate to vote for, and answers expire.
                 let Some(idle) = idle.filter(|_| guard.stage() == Stage::Member) else { return };
                 tokio::select! {
                     _ = idle => {}
@@ -102,8 +106,8 @@ impl SplitWatch {
             if has_testified == Some(true) {
                 return;
             }
-            // The member sent no testimony, perhaps because its release is too old. Such a release checks this node by its hello
-            // instead, so connect to it.
+            // The member sent no report on its log (testimony), perhaps because its release is too old. Such a release checks
+            // this node during the hello of an ordinary connection instead, so open one.
             let greeted = dialer.connection(node_id, ConnectionClass::Control).await;
             if has_testified.is_some()
                 || dialer.guard().stage() != Stage::Asking
@@ -116,9 +120,9 @@ impl SplitWatch {
         }
     }
 
-    /// Exchanges statements with a machine that the settings name, but that is not among `members`. `number` is its index among
-    /// those machines. It retries during the first round, which must not end just because the resolver fails while the machine
-    /// boots.
+    /// Exchanges statements with one machine that is listed in the settings but is not in `members`. `number` is its index among
+    /// such machines. During the first round after startup, this retries until the machine is reached. That round must not end
+    /// early just because DNS fails during boot.
     async fn ask_listed(&self, members: &BTreeMap<PublicKey, NodeId>, number: usize) {
         while let Some(search) = (self.inputs.listed)(members).into_iter().nth(number) {
             let is_reached = match search.await {
@@ -134,7 +138,8 @@ impl SplitWatch {
         }
     }
 
-    /// Asks one node, and returns whether it answered with a testimony. Returns `None` if the node was not reached.
+    /// Exchanges statements with `callee`, and passes its report on its log to the rollback guard. Returns whether the answer
+    /// had such a report, or `None` if the node was not reached.
     async fn ask(&self, callee: NodeInfo) -> Option<bool> {
         let dialer = &self.inputs.dialer;
         let key = callee.public_key;
@@ -151,8 +156,9 @@ impl SplitWatch {
         Some(true)
     }
 
-    /// Sends this node's statement to the members that its recoveries have removed, under a temporary key. It uses no relay,
-    /// because a member that can reach a relay can call this node itself.
+    /// Repeatedly sends this node's statement to the members that `aspen-node recover` on this node has removed, so that they
+    /// learn of the recovery. It dials from a new endpoint with a temporary key, which it stores in `temporary`. It uses no
+    /// relay, because a member that can reach a relay can call this node itself.
     pub(super) async fn call_lost(&self, temporary: &mut Option<Endpoint>) {
         let lost = || -> Vec<NodeInfo> {
             self.lock()
@@ -208,10 +214,11 @@ impl SplitWatch {
         answer
     }
 
-    /// Answers a caller. Returns whether it is a current or a past member, or a listed machine.
+    /// Reads a caller's statement, and answers with this node's. Returns true if the caller was answered, which requires a
+    /// current member, a past member, or a machine that is listed in the settings.
     ///
-    /// `began` must be a time before the handshake, because the caller may create its statement before the handshake
-    /// ends on this side.
+    /// `began` must be a time before the handshake, because the caller may create its statement before the handshake ends on
+    /// this side.
     pub(crate) async fn serve(&self, connection: &Connection, began: Instant) -> bool {
         let exchange = async {
             let (mut send, mut recv) = connection.accept_bi().await.ok()?;

@@ -1,4 +1,5 @@
-//! The file with a node's [`Record`] of recoveries. It is one checksummed record, which is replaced atomically.
+//! Loads and saves the file that holds a node's [`Record`] of the runs of `aspen-node recover`. The file is one checksummed
+//! record, and is replaced atomically.
 
 use std::path::Path;
 use std::{fs, io};
@@ -7,12 +8,13 @@ use aspen_membership::recovery::record::Record;
 use aspen_store::files::disk::{self, RealDisk};
 use aspen_store::files::format::record::{encode_checksummed, verify_and_decode};
 
-/// Its name in the data directory. Must stay stable.
+/// The name of the file, in the data directory, that holds the node's record of recoveries. Must stay stable.
 pub const RECORD_FILE: &str = "quorum-history";
 
-/// Reads the record of a data directory. It is empty if there is no file.
+/// Reads the record of recoveries from the data directory `dir`. Returns an empty record if the file does not exist.
 ///
 /// # Errors
+///
 /// If the file is unreadable or corrupt.
 pub fn load(dir: &Path) -> io::Result<Record> {
     match fs::read(dir.join(RECORD_FILE)) {
@@ -21,10 +23,11 @@ pub fn load(dir: &Path) -> io::Result<Record> {
     }
 }
 
-/// Replaces the file durably.
+/// Writes `record` to its file in the data directory `dir`, atomically and durably.
 ///
 /// # Errors
-/// Those of the disk.
+///
+/// Any I/O error from writing the file.
 pub fn save(record: &Record, dir: &Path) -> io::Result<()> {
     disk::replace_public_file(&RealDisk, &dir.join(RECORD_FILE), &encode_checksummed(record))
 }

@@ -1,4 +1,5 @@
-//! The one message that each side sends on `aspen/recovery/1`. Fields are only added at its end.
+//! The `Statement`, in which a node reports the runs of `aspen-node recover` that it knows of. Each side of an
+//! `aspen/recovery/1` connection sends exactly one. Add new fields only at its end.
 
 use aspen_membership::lineage::testimony::Introduction;
 use aspen_membership::recovery::notices::Notices;
@@ -10,19 +11,21 @@ use crate::ticket::node::{endpoint_id, public_key};
 use crate::wire::messages::or_empty;
 pub(crate) use crate::wire::protocols::STATEMENT_MAX_BYTES;
 
-/// The most boot numbers, which identify a node's last starts, that a statement carries. A hello carries all that the node knows.
+/// The most boot numbers that a `Statement` carries. Each boot number identifies one recent start of the sender. A hello
+/// message, in contrast, carries all that the sender knows.
 const BOOTS_MAX_COUNT: usize = 64;
 
 /// A context string that is signed with each statement, so that its signature cannot be mistaken for any other by the same key.
 /// Must stay stable.
 const CONTEXT: &str = "aspen recovery 1";
 
-/// A node's report of the recoveries that it has made or heard of. It comes with the node's introduction, or with its signature
-/// if the node dials under a temporary key.
+/// A node's report of the runs of `aspen-node recover` that it has made or heard of. It normally includes a description of the
+/// sender's process and log. If the sender dials under a temporary key, it includes a signature by the sender's real key
+/// instead.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Statement {
     pub(super) notices: Notices,
-    /// The node's key and its signature of the notices, if it dials under a temporary key.
+    /// The sender's real key, and its signature of `notices`. Present only if the sender dials under a temporary key.
     signed: Option<(PublicKey, Vec<u8>)>,
     /// The sender's description of its process and its log. It is absent if the sender dials under a temporary key, or runs a
     /// release before 0.1.4.
@@ -36,8 +39,8 @@ impl Statement {
         Self { notices, signed: None, introduction: Some(introduction) }
     }
 
-    /// Creates a signed statement that is valid only on connections from the key `caller`, so that no other
-    /// caller can replay it.
+    /// Creates a statement that is signed with the node's real `key`, to be sent from the temporary key `caller`. The signature
+    /// covers `caller`, so no other caller can replay the statement.
     pub(super) fn signed(notices: Notices, key: &SecretKey, caller: PublicKey) -> Self {
         let signature = key.sign(&signed_bytes(&notices, caller)).to_bytes().to_vec();
         Self { notices, signed: Some((public_key(&key.public()), signature)), introduction: None }
@@ -51,8 +54,8 @@ impl Statement {
         endpoint_id(key)?.verify(&signed_bytes(&self.notices, remote), &signature).ok().map(|()| *key)
     }
 
-    /// Returns the introduction. That of a signed statement is ignored, because the signature does not cover
-    /// it.
+    /// Returns the sender's description of its process and log, if there is one. Returns `None` for a signed statement, because
+    /// the signature does not cover that description.
     pub(super) fn introduction(&self) -> Option<&Introduction> {
         self.introduction.as_ref().filter(|_| self.signed.is_none())
     }

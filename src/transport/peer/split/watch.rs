@@ -1,4 +1,5 @@
-//! Acts on this node's decisions whether a run of `aspen-node recover` has replaced its cluster, and stores those decisions.
+//! Drives the state machine that decides whether a run of `aspen-node recover` has replaced this node's cluster. Puts its
+//! decisions into effect, and saves them to disk.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -26,28 +27,28 @@ use crate::peer::connection::dialer::{Dialer, STOPPED};
 use crate::peer::connection::hello::ASK_TIMEOUT;
 use crate::peer::rollback::Witnesses;
 
-/// Pause between two checks of the quorum, about one heartbeat.
+/// Pause between two checks whether the cluster has a quorum. It is about one Raft heartbeat interval.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A quorum counts as lost after this many election timeouts without a leader. A failover takes two or three.
 const ELECTION_TIMEOUTS_MAX_COUNT: u64 = 8;
 
-/// A function that takes the current members, and returns one search for each other machine that the settings name. A search
-/// resolves to the members that run on that machine, or to `None` if it has not reached the machine.
+/// A function that looks for the machines that are listed in the settings but are not among the given members. It returns one
+/// `Search` future per machine. That future yields the nodes that run on the machine, or `None` if the machine was not reached.
 pub type Listed = Box<dyn Fn(&BTreeMap<PublicKey, NodeId>) -> Vec<Search> + Send + Sync>;
 
-/// See [`Listed`].
+/// A future that looks for the nodes on one machine that is listed in the settings. See [`Listed`].
 pub type Search = BoxFuture<'static, Option<Vec<NodeInfo>>>;
 
 /// The components and settings that a `SplitWatch` needs.
 pub struct RecoveryWatchInputs {
     /// This node's connections.
     pub dialer: Dialer,
-    /// Knows the members.
+    /// This node's Raft, from which the current members are read.
     pub raft: RaftHandle,
     /// This node's replica, through which the watch makes the node refuse requests, and publishes findings.
     pub replica: Arc<Replica>,
-    /// Knows when there last was a quorum.
+    /// This node's consensus state, which records when a quorum was last confirmed.
     pub consensus: Arc<ConsensusState>,
     /// Raft's timings.
     pub timings: RaftTimings,
@@ -55,23 +56,22 @@ pub struct RecoveryWatchInputs {
     pub dir: PathBuf,
     /// Whether the node stores its data in `dir`, and not in memory.
     pub is_on_disk: bool,
-    /// Finds the machines that the settings name.
+    /// Finds the nodes on the machines that are listed in the settings but are not members.
     pub listed: Listed,
 }
 
-/// Detects that this node's cluster has split: that a recovery has created a second cluster, or that members have conflicting
-/// histories.
+/// Detects split brain: `aspen-node recover` has created a second cluster, or members have conflicting logs.
 pub struct SplitWatch {
     pub(super) inputs: RecoveryWatchInputs,
     watch: Mutex<Watch>,
-    /// Notified when a node that is starting asks for this node's statement. That ends the long pause between rounds on a busy
-    /// node, because the starting node needs to know whether this one can still win an election.
+    /// Notified when a starting node asks for this node's state. If this node is busy and has lengthened the pause between its
+    /// own rounds of asking, that pause then ends. The starting node needs to know whether this node can still win an election.
     pub(super) asked_by_starting_node: Notify,
 }
 
 impl SplitWatch {
-    /// Loads the stored decisions on recoveries, and puts them into effect. Call it before the node answers any peer or client.
-    /// It blocks the thread.
+    /// Creates the watch. Loads this node's stored decisions about runs of `aspen-node recover`, and puts them into effect. Call
+    /// it before the node answers any peer or client. It blocks the thread.
     pub fn new(mut inputs: RecoveryWatchInputs) -> Arc<Self> {
         // Resolve symbolic links, such as the one that systemd creates. Messages advise the operator to move the data directory,
         // and must name the real directory.
@@ -94,7 +94,8 @@ impl SplitWatch {
         watch
     }
 
-    /// Runs until `stop`.
+    /// Runs the watch until `stop` is cancelled. It runs the rollback guard, checks the quorum, exchanges statements about
+    /// recoveries with other nodes, and saves its record of recoveries.
     pub fn run(self: Arc<Self>, stop: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let (RecoveryWatchInputs { dialer, replica, dir, .. }, mut temporary) = (&self.inputs, None);
@@ -128,7 +129,8 @@ impl SplitWatch {
         }
     }
 
-    /// Passes an event to the state machine, and acts on its state.
+    /// Passes `event` to the `Watch` state machine, and applies the resulting state. That may stop or resume this node's
+    /// service, and updates the findings that operators see.
     pub(super) fn step(&self, event: Event<'_>) {
         let RecoveryWatchInputs { dialer, replica, dir, .. } = &self.inputs;
         let guard = dialer.guard();
@@ -204,7 +206,7 @@ impl SplitWatch {
         is_due.then(|| watch.record().clone())
     }
 
-    /// The other members in this node's log.
+    /// Returns the other members by public key, according to the membership in this node's Raft log.
     pub(super) fn members(&self) -> BTreeMap<PublicKey, NodeId> {
         let own = self.inputs.dialer.endpoint.metadata.public_key();
         observe::with_metrics(&self.inputs.raft, |metrics| {

@@ -1,7 +1,7 @@
-//! A client's end of a tunnel: carries local TCP connections to one member, and moves to another when that one fails.
+//! The client's end of a tunnel. It forwards local TCP connections to one member, and switches to another member if that one fails.
 //!
-//! The tunnel never sends a byte twice. When it leaves a member it closes the local connections, and their programs
-//! reconnect as they would after the restart of a server.
+//! The tunnel never resends data. When it switches members, it closes the local connections. The local programs then reconnect,
+//! as they would after a server restart.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -30,7 +30,7 @@ use crate::network::endpoint::observed::ObservedAddresses;
 use crate::network::endpoint::quic::WIRE_STREAMS_MAX_COUNT;
 use crate::network::interfaces::source_for;
 
-/// Pause between two checks whether the member in use still serves.
+/// Pause between two checks whether the connected member can still serve this client.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Delay between dialing one member and dialing the next. Earlier dials continue meanwhile.
@@ -39,21 +39,22 @@ const DIAL_STAGGER: Duration = Duration::from_millis(300);
 /// Pause before the members are dialed again.
 const REDIAL_PAUSE: Duration = Duration::from_millis(500);
 
-/// For this long after this machine's addresses have changed, the tunnel does not leave an unresponsive member, because the
-/// change is the likely cause. QUIC migrates the connection meanwhile, and requests in flight survive.
+/// After this machine's addresses change, the tunnel stays with an unresponsive member for this long, because the change is the
+/// likely cause. QUIC migrates the connection meanwhile, and in-flight requests survive.
 const MOVE_GRACE_PERIOD: Duration = Duration::from_secs(15);
 
-/// Time that a new local connection waits for a member.
+/// How long a new local connection may wait to be forwarded before it is closed. In this time the local program must send its
+/// first byte, and the tunnel must be connected to a member.
 const MEMBER_WAIT: Duration = Duration::from_secs(10);
 
-/// The most concurrent local connections. Each takes one of the streams that a node allows, and the tunnel needs one stream for
-/// its hello and the reports.
+/// The most concurrent local connections. Each uses one QUIC stream. The limit is one below the node's stream limit, because the
+/// tunnel needs a stream for its hello and the node's status reports.
 const CONNECTIONS_MAX_COUNT: usize = WIRE_STREAMS_MAX_COUNT as usize - 1;
 
-/// Pause between two reports that the tunnel is full.
+/// Minimum time between two `TunnelEvent::Full` notifications, which say that the limit on local connections is reached.
 const FULL_REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Bytes that are copied at a time.
+/// Size of the buffer through which a member's replies are copied to a local connection.
 const COPY_BUFFER_BYTES: usize = 32 * 1024;
 
 /// Something that the user of a tunnel should know.
@@ -61,11 +62,11 @@ const COPY_BUFFER_BYTES: usize = 32 * 1024;
 pub enum TunnelEvent {
     /// New connections go to this member.
     Connected(NodeId),
-    /// The member in use does not serve, for this reason.
+    /// The connected member can no longer serve this client. Holds the member's ID and the reason.
     Lost(NodeId, String),
     /// No member can be reached, for these reasons. The tunnel keeps trying.
     Unreachable(String),
-    /// This many local connections are open, and further ones wait.
+    /// The limit on local connections is reached, so further ones wait. Holds that limit.
     Full(usize),
     /// The members or their addresses have changed. Holds an updated ticket, without a secret.
     Members(ClientTicket),
@@ -77,7 +78,8 @@ pub struct Tunnel {
     observed: Arc<ObservedAddresses>,
     ticket: ClientTicket,
     listen: SocketAddr,
-    /// The connection that new local connections use.
+    /// The QUIC connection to the current member, over which new local connections are forwarded. It is `None` while there is no
+    /// usable member.
     current: watch::Sender<Option<Connection>>,
     /// Limits the concurrent local connections. Each holds one permit.
     slots: Arc<Semaphore>,
@@ -85,9 +87,11 @@ pub struct Tunnel {
 }
 
 impl Tunnel {
-    /// Opens an endpoint, which calls nobody but the members and their relays.
+    /// Opens the client's iroh endpoint, and starts to accept local connections on `listener`. No member is dialed until `run`
+    /// is called. The endpoint contacts only the members and their relays.
     ///
     /// # Errors
+    ///
     /// [`TunnelError::Socket`].
     pub fn open(
         secret_key: SecretKey,
@@ -105,9 +109,9 @@ impl Tunnel {
         })
     }
 
-    /// Keeps the tunnel connected to a member, and moves to another when that one fails. Returns if the cluster refuses this
-    /// client's key, or if `aspen-node recover` has replaced the cluster. Only the first connection has a time limit,
-    /// `first_within`.
+    /// Keeps the tunnel connected to a member, and switches to another if that one fails. Returns only with an error: the
+    /// cluster refuses this client's key, `aspen-node recover` has replaced the cluster, or the first connection takes longer
+    /// than `first_within`. Reconnecting has no time limit.
     pub fn run<'a>(
         &'a mut self,
         first_within: Duration,
@@ -156,7 +160,7 @@ impl Tunnel {
         })
     }
 
-    /// Tells the member that this client is gone.
+    /// Closes the tunnel's endpoint, which tells the connected member that this client is gone.
     pub async fn close(self) {
         close_endpoint(&self.endpoint.iroh).await;
     }
@@ -233,15 +237,16 @@ impl Tunnel {
         found.unwrap_or(Err(TunnelError::Unreachable(reasons)))
     }
 
-    /// Dials the members until it finds one to replace `used`. That is a member with a leader, or any member that admits this
-    /// client if `used` no longer answers.
+    /// Dials the members repeatedly until it finds a replacement for `used`, the current member. It normally accepts only a
+    /// member that has a leader. If `used` no longer answers, it accepts any member that admits this client.
     async fn find_better(
         &self,
         used: &Member,
         notify: &mut dyn FnMut(TunnelEvent),
     ) -> Result<Member, TunnelError> {
-        // Notify the user only once for each set of relays that refuse this client, because a relay that keeps going down and up
-        // would repeat the message. Also notify the user if a node turns out to have joined another cluster.
+        // `reported` keeps the user from getting the same `Unreachable` event repeatedly, as a flapping relay would cause. The
+        // event is sent only for a new set of relays that refuse this client, or if a node turns out to have joined another
+        // cluster.
         let mut reported = Vec::new();
         loop {
             let found = self.find(Some(used)).await;
@@ -263,7 +268,8 @@ impl Tunnel {
         }
     }
 
-    /// Dials each member once. Returns the first one that has a leader, or else any that admits the key.
+    /// Dials each member at most once, and returns the first one that has a leader. If none has, returns any member that admits
+    /// this client's key. The current member `used` is dialed last, and only if its connection has closed.
     async fn find(&self, used: Option<&Member>) -> Result<Member, TunnelError> {
         let ClientTicket { members, secret, .. } = &self.ticket;
         let hello = &self.hello();
@@ -271,7 +277,8 @@ impl Tunnel {
         let mut troubles = Vec::new();
         if let Some(used) = used {
             peers.sort_by_key(|peer| peer.node_id == used.node_id);
-            // A second connection to the same member would end the first one.
+            // Do not dial the current member while its connection is open, because a second connection would make the member
+            // close the first.
             if used.connection.close_reason().is_none() {
                 peers.retain(|peer| peer.node_id != used.node_id);
                 troubles.push((used.node_id, used.trouble().unwrap_or(Trouble::Silent)));
@@ -284,8 +291,8 @@ impl Tunnel {
         let mut dials = dials.collect::<FuturesUnordered<_>>();
         let mut without_leader = None;
         loop {
-            // Stop waiting for the other dials once the connected member has a leader. An election can end long before the dial
-            // to the dead leader times out.
+            // If a member without a leader has answered, stop waiting for the other dials as soon as it gets a leader. An
+            // election can end long before the dial to the dead leader times out.
             let elected = OptionFuture::from(without_leader.as_ref().map(recovery));
             let (node_id, dialed) = tokio::select! {
                 Some(()) = elected => break,
@@ -358,12 +365,13 @@ async fn accept(listener: TcpListener, slots: Arc<Semaphore>, current: watch::Re
     }
 }
 
-/// Copies both directions until the node ends the stream. Any failure just closes the local connection.
+/// Forwards one local TCP connection over a new QUIC stream to the current member, in both directions, until the member ends the
+/// stream. Any failure just closes the local connection.
 async fn carry(mut local: TcpStream, mut current: watch::Receiver<Option<Connection>>) -> Option<()> {
     local.set_nodelay(true).ok()?;
     let opened = async {
-        // Open the stream only once the program has sent something. The node learns of a stream by its first byte, so it could
-        // never close a stream without data.
+        // Open the stream only once the local program has sent something. The node learns of a stream only by its first byte, so
+        // it could never close a stream without data.
         local.readable().await.ok()?;
         let is_open = |connection: &Option<Connection>| {
             connection.as_ref().is_some_and(|it| it.close_reason().is_none())

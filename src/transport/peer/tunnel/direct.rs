@@ -1,8 +1,10 @@
-//! A tunnel that a program uses directly, without a local port that other users of the machine could reach.
+//! A tunnel that a program uses in-process to send HTTP requests to a node. It opens no local port, which other users of the
+//! machine could reach.
 //!
 //! # Invariants
-//! - An endpoint has one connection to a node, because a node allows one for each key.
-//! - Each request has a stream of its own, is sent once, and ends within `CLIENT_ATTEMPT_TIMEOUT_MS`.
+//!
+//! - An endpoint has at most one connection to each node, because a node allows only one per client key.
+//! - Each request has its own stream, is sent only once, and ends within `CLIENT_ATTEMPT_TIMEOUT_MS`.
 
 use std::collections::HashMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -26,17 +28,18 @@ use super::member::{Member, Trouble};
 use crate::network::endpoint::close_endpoint;
 use crate::ticket::client::ClientTicket;
 
-/// Pause before a second dial, after the node has closed the first connection because an earlier process with this key still had
-/// one open. Both sides must first see those connections closed.
+/// Pause before dialing a node a second time. The node closes a new connection if an earlier process with the same key still had
+/// one open. Both sides must see those connections close before the second dial.
 const REDIAL_PAUSE_MS: u64 = 100;
 
-/// Largest reply, as in the client library.
+/// Size limit of an HTTP reply body. The client library has the same limit.
 const REPLY_MAX_BYTES: usize = 64 * 1024 * 1024;
 
-/// The connection to one node. It is locked while that node is dialed.
+/// A weak reference to the connection to one node. The mutex is held while that node is dialed.
 type Slot = Arc<tokio::sync::Mutex<Weak<Member>>>;
 
-/// The endpoint of a client whose key is admitted already. Clones share it.
+/// The network endpoint from which a client connects to nodes in-process. The cluster must already admit the client's key.
+/// Clones share the endpoint.
 #[derive(Clone, Debug)]
 pub struct DirectEndpoint {
     endpoint: ClientEndpoint,
@@ -55,10 +58,10 @@ pub struct DirectConnection {
 /// Why a request got no reply.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PostError {
-    /// The node has not received it.
+    /// The request was not sent, so it has had no effect.
     #[error("the request was not sent: {0}")]
     NotSent(String),
-    /// It may have taken effect.
+    /// The request may have reached the node, and may have taken effect.
     #[error("the request got no reply: {0}")]
     NoReply(String),
 }
@@ -120,7 +123,7 @@ impl DirectEndpoint {
 }
 
 impl DirectConnection {
-    /// The node.
+    /// Returns the ID of the connected node.
     pub fn node_id(&self) -> NodeId {
         self.member.node_id
     }

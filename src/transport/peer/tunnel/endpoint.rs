@@ -16,7 +16,7 @@ use crate::network::relay_mux::RelayMux;
 use crate::ticket::client::ClientTicket;
 use crate::ticket::node::public_key;
 
-/// Why a tunnel ends.
+/// Why a tunnel could not be opened, or has ended.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum TunnelError {
     /// The operating system could not open a socket.
@@ -25,11 +25,11 @@ pub enum TunnelError {
     /// The cluster does not admit the key.
     #[error("the cluster refuses this client: {0}")]
     Refused(String),
-    /// No member answered at the start.
+    /// No member answered when the client first tried to connect.
     #[error("no member of the cluster can be reached ({0})")]
     Unreachable(String),
-    /// The node with this ID belongs to a cluster that `aspen-node recover` has split from the ticket's cluster, and no member
-    /// of the ticket's cluster has answered.
+    /// No member of the ticket's cluster has answered, and the node with this ID now belongs to a different cluster because of
+    /// `aspen-node recover`.
     #[error("the cluster was recovered: node {0} has a new cluster ID, and no old member answers")]
     Recovered(NodeId),
 }
@@ -88,8 +88,8 @@ impl ClientEndpoint {
         }
     }
 
-    /// Returns an explanation for each relay that refuses this client's key. Such a refusal does not end the tunnel, because a
-    /// relay is not authenticated, and the node that serves it may have an outdated state.
+    /// Returns an explanation for each relay that refuses this client's key. Such a refusal does not end the tunnel, for two
+    /// reasons: relays are not authenticated, and the node that hosts the relay may have outdated state.
     pub(super) fn relay_refusals(&self) -> Vec<Cause> {
         let refusal = |url| Cause {
             observation: format!("the relay {url} does not admit this client's key"),
@@ -98,8 +98,8 @@ impl ClientEndpoint {
         self.relays.iter().flat_map(|mux| mux.refusing()).map(refusal).collect()
     }
 
-    /// Returns `info` in the form that iroh must dial. If the relay multiplexer is in use, its relay on loopback replaces the
-    /// member's relay.
+    /// Returns the addresses that iroh must dial to reach the member `info`. If the relay multiplexer is in use, the member's
+    /// relay URL is replaced with the multiplexer's loopback relay.
     pub(super) fn dialable(&self, info: &NodeInfo) -> NodeInfo {
         self.relays.as_ref().map_or_else(|| info.clone(), |mux| mux.redirect(info))
     }

@@ -17,10 +17,10 @@ use crate::ticket::node::endpoint_addr;
 use crate::wire::frame::{StreamError, next_len, read_first_within, read_rest, write_message};
 use crate::wire::messages::{self, ALPN_CLIENT, REFUSED};
 
-/// Time to connect and to be admitted, also over a relay.
+/// Timeout for connecting to a member and being admitted by it. It is long enough for a connection over a relay.
 const DIAL_TIMEOUT_MS: u64 = 6_000;
 
-/// Time without a report, or without a leader, after which the client looks for another member.
+/// The client looks for another member once its current member has sent no status report, or has had no leader, for this long.
 const TROUBLE_AFTER_MS: u64 = 5 * REPORT_INTERVAL_MS;
 
 /// Size limit of a member's report. The largest report lists the addresses of all members.
@@ -42,10 +42,10 @@ struct Heard {
     observed: Option<SocketAddr>,
 }
 
-/// Why a member is of no use.
+/// Why a member cannot serve this client.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Trouble {
-    /// It does not admit the key.
+    /// The member does not admit this client's key.
     #[error("{0}")]
     Refused(String),
     #[error("{0}")]
@@ -72,7 +72,7 @@ impl From<ConnectionError> for Trouble {
 }
 
 impl Member {
-    /// Connects, and waits for the first report.
+    /// Connects to the member `peer`, sends `hello`, and waits for the member's first status report.
     pub(super) async fn dial(endpoint: &ClientEndpoint, peer: &Peer, hello: &Hello) -> Result<Self, Trouble> {
         let dialed = async {
             let addr = endpoint_addr(&endpoint.dialable(&peer.info))
@@ -148,7 +148,8 @@ impl Drop for Member {
     }
 }
 
-/// Reads the member's reports and publishes each. It needs no timeout, because QUIC's idle timeout limits the wait for a report.
+/// Reads the member's status reports until the stream ends, and publishes each through `heard_sender`. It needs no timeout,
+/// because QUIC's idle timeout limits the wait for a report.
 async fn read_reports(mut reports: RecvStream, heard_sender: watch::Sender<Heard>) {
     while let Ok(Some(len)) = next_len(&mut reports, REPORT_MAX_BYTES).await
         && let Ok(Report { has_leader, cluster, observed }) = read_rest(&mut reports, len).await

@@ -1,7 +1,8 @@
-//! How a client behind NAT learns its router's address, which it needs for a direct path to a member behind another NAT.
+//! How a client behind NAT learns its router's public address. The client needs that address for a direct path to a member
+//! behind another NAT.
 //!
-//! Only a member that the client reaches directly sees that address. So while the member in use is relayed, the client
-//! connects briefly to the others.
+//! Only a member that the client reaches directly can see the address. So while the connection to the current member is relayed,
+//! the client connects briefly to the other members.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -20,8 +21,8 @@ use crate::network::endpoint::observed::ObservedAddresses;
 /// stays relayed, so the rounds never end.
 const ASK_INTERVAL_MS: u64 = 60_000;
 
-/// The most report intervals that this client waits for another member to report its public address. If the connection to that
-/// member began on a relay, it needs this time to find a direct path.
+/// How long this client waits for another member to report the client's public address, in units of `REPORT_INTERVAL_MS`. If the
+/// connection to that member began on a relay, it needs this time to find a direct path.
 const REPORTS_MAX_COUNT: usize = 6;
 
 /// Keeps recording in `observed` the addresses under which members see this client, for as long as the tunnel uses the member `used`.

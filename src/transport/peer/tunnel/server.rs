@@ -1,10 +1,11 @@
-//! A node's end of a tunnel.
+//! A node's end of a client tunnel: admits clients, and passes their streams to the client port.
 //!
 //! # Invariants
-//! - No stream of a client is served before its key is admitted, and nothing is written for an unknown key
-//!   without a valid ticket.
-//! - A key has one connection to a node. The connection ends within a report's interval after this node has applied a
-//!   revocation, or any other change of the client.
+//!
+//! - No stream of a client is served before the client's key is admitted. Nothing is written for an unknown key without a valid
+//!   ticket.
+//! - A client key has at most one connection to a node. Once this node has applied a revocation or any other change of that
+//!   client, it closes the connection within `REPORT_INTERVAL_MS`.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -36,7 +37,7 @@ const MEMBERS_MAX_COUNT: usize = 16;
 /// The parts of a node that tunnels use.
 #[derive(Clone)]
 pub struct Tunnels {
-    /// Redeems tickets, and knows whether there is a leader.
+    /// The node's services, used to redeem client tickets and to check whether there is a leader.
     pub service: Services,
     /// Passes each tunneled connection to the server of the client port.
     pub connections: mpsc::Sender<Tunneled>,
@@ -51,7 +52,7 @@ pub(crate) struct Admitted {
     reports: SendStream,
 }
 
-/// Why a connection is closed.
+/// Why the node closes a client's tunnel connection.
 enum End {
     /// The cluster does not admit the key.
     Refused(AuthError),
@@ -160,7 +161,8 @@ impl TunnelServer {
         Ok(access.client_with_key(&key).ok_or(AuthError::NotAdmitted)?)
     }
 
-    /// Hands the streams of a client to the client port, until the connection ends.
+    /// Serves an admitted client until its connection ends. Passes each of its streams to the client port, and sends it periodic
+    /// status reports. Closes the connection if the client is revoked or changed.
     pub(crate) async fn serve_tunnel(&self, connection: &Connection, admitted: Admitted, tunnels: &Tunnels) {
         let (Admitted { client, listen, reports }, key) = (admitted, public_key(&connection.remote_id()));
         let accept = async {
@@ -182,7 +184,8 @@ impl TunnelServer {
         metrics::gauge!("aspen_tunnels").decrement(1);
     }
 
-    /// Sends periodic reports to the client until their stream fails. When that stream ends, the client moves to another member.
+    /// Sends periodic status reports to the client on the stream `reports`, until a write fails. The client takes the end of
+    /// that stream as a signal to switch to another member.
     async fn report(&self, connection: &Connection, mut reports: SendStream, service: &Services) {
         // Give the reports priority over the tunneled data, so that a busy tunnel does not look dead to the client.
         reports.set_priority(1).ok();

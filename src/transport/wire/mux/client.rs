@@ -4,7 +4,9 @@
 //! under load, one packet carries the requests of many clients. Each request has a number, which its answer repeats.
 //!
 //! # Invariants
-//! - A message holds at most `FORWARD_BATCH_MAX_COUNT` requests. Without its last request, it holds at most `FORWARD_BATCH_MAX_BYTES`.
+//!
+//! - A message holds at most `FORWARD_BATCH_MAX_COUNT` requests. Only its last request may take its size beyond
+//!   `FORWARD_BATCH_MAX_BYTES`.
 //! - A request that was never written to the stream is reported as undelivered. Any other request without an answer may have
 //!   been delivered.
 
@@ -22,7 +24,8 @@ use tokio::time::Instant;
 use super::{FORWARD_BATCH_MAX_BYTES, FORWARD_BATCH_MAX_COUNT, Numbered, Payload};
 use crate::wire::frame::send_message;
 
-/// Sends the requests of many tasks to one node. It lives as long as its connection, or until the last clone of it is dropped.
+/// A handle through which many tasks send requests to one node over a shared stream. The stream stays open until its connection
+/// ends, or until the last clone of the handle is dropped.
 #[derive(Clone, Debug)]
 pub(crate) struct RequestStream<Q, A> {
     node_id: NodeId,
@@ -36,8 +39,9 @@ struct Queued<Q, A> {
 }
 
 impl<Q: RpcMessage + Payload, A: RpcMessage> RequestStream<Q, A> {
-    /// Starts sending to a node on the stream that `opened` yields. Requests can be queued before the stream is open. While the
-    /// stream is blocked, up to twice `queued_max_count` requests can stay in memory after their callers have given up.
+    /// Spawns a task that sends requests to `node_id` on the stream that the future `opened` yields. Requests can be queued
+    /// before the stream is open. While the stream is blocked, requests stay in memory even if their callers have given up, but
+    /// at most twice `queued_max_count` of them.
     pub(crate) fn open(
         node_id: NodeId,
         queued_max_count: usize,
@@ -122,7 +126,7 @@ async fn send_all<Q: RpcMessage + Payload, A>(
     let mut number = 0;
     while queue.recv_many(taken, FORWARD_BATCH_MAX_COUNT).await > 0 {
         loop {
-            // Callers may have given up while the previous message was sent.
+            // Drop the requests whose callers have given up, for example while the previous message was being sent.
             taken.retain(|queued| !queued.answer.is_closed());
             if taken.is_empty() {
                 break;

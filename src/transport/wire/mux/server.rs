@@ -1,10 +1,11 @@
 //! The answering end of a stream of requests. It runs the requests concurrently, and sends their answers in batches.
 //!
 //! # Invariants
-//! - The requests of one stream that are in flight stay within a given number and size. Only the message that reaches the limit
-//!   may exceed it.
-//! - A message holds at most `FORWARD_BATCH_MAX_COUNT` answers. Without its last answer, it holds at most
-//!   `FORWARD_BATCH_MAX_BYTES` of read data.
+//!
+//! - No further message is read while a stream's in-flight requests are at their limit in number or size. So only the last
+//!   message that was read can exceed the limit.
+//! - A message holds at most `FORWARD_BATCH_MAX_COUNT` answers. Only its last answer may take its payload beyond
+//!   `FORWARD_BATCH_MAX_BYTES`.
 //! - If the peer does not accept a message within `WIRE_ANSWER_TIMEOUT_MS`, the stream is abandoned.
 
 use std::pin::pin;
@@ -22,7 +23,8 @@ use crate::wire::frame::{StreamError, WIRE_ANSWER_TIMEOUT_MS};
 
 const TIMEOUT: Duration = Duration::from_millis(WIRE_ANSWER_TIMEOUT_MS);
 
-/// The memory of a request in flight, beside its payload.
+/// The estimated memory that an in-flight request uses in addition to its payload. It counts toward the size limit on in-flight
+/// requests.
 const REQUEST_OVERHEAD_BYTES: usize = 2 * 1024;
 
 /// Runs the requests of a stream concurrently and sends their answers, until the stream has ended and all are answered.
@@ -62,7 +64,8 @@ pub(crate) async fn serve<Q: Payload, A: RpcMessage + Payload, F: Future<Output 
                     bytes += next.1.payload_bytes();
                     batch.push(next);
                 }
-                // The send has a timeout, because the requests in flight are not polled while it waits, and keep their resources.
+                // This send needs a timeout. While it is blocked, the in-flight requests are not polled, so they keep holding
+                // their resources.
                 let sent = tokio::time::timeout(TIMEOUT, answers.send(Numbered(batch))).await;
                 let sent = sent.map_err(|_| StreamError::NotTaken(WIRE_ANSWER_TIMEOUT_MS))?;
                 sent.map_err(|error| StreamError::Send(error.to_string()))?;

@@ -1,9 +1,10 @@
-//! The UDP sockets of the peer port. iroh needs one for each IP version.
+//! Binds the UDP sockets on which peers reach this node. iroh needs one socket for each IP version.
 //!
-//! Both wildcard addresses, `0.0.0.0` and `[::]`, mean IPv4 and IPv6 together. So the default address can remain `0.0.0.0`, with
-//! which a node still listens on IPv4 after a downgrade to release 0.1.2.
+//! Both wildcard addresses, `0.0.0.0` and `[::]`, mean IPv4 and IPv6 together. That lets the default address remain `0.0.0.0`,
+//! so that a node still listens on IPv4 if it is downgraded to release 0.1.2.
 //!
 //! # Invariants
+//!
 //! - An address that is not a wildcard gets one socket, at exactly that address.
 //! - A wildcard works on a machine without IPv6.
 
@@ -21,7 +22,7 @@ pub(super) fn bind(builder: Builder, addr: SocketAddr) -> Result<Builder, Invali
     }
 }
 
-/// Logs a warning if `addr` needs two sockets and only one of them is `bound`.
+/// Logs a warning if the wildcard `addr` should have an IPv4 and an IPv6 socket, but `bound` lists only one.
 pub(crate) fn warn_of_missing(addr: SocketAddr, bound: &[SocketAddr]) {
     if let ([only], (_, Some(missing))) = (bound, sockets(addr)) {
         tracing::warn!(
@@ -30,7 +31,8 @@ pub(crate) fn warn_of_missing(addr: SocketAddr, bound: &[SocketAddr]) {
     }
 }
 
-/// Returns the socket address that must be bound for the node to start, and the optional one of the other IP version.
+/// Returns the addresses to bind for `addr`. The first must be bound for the node to start. The second is optional: for a
+/// wildcard on a machine with IPv6, it is the wildcard of the other IP version.
 fn sockets(addr: SocketAddr) -> (SocketAddr, Option<SocketAddr>) {
     if !addr.ip().is_unspecified() {
         return (addr, None);

@@ -1,4 +1,4 @@
-//! Finds the nodes that a name leads to, and calls them.
+//! Resolves a host name, finds the nodes at its addresses, and sends requests to them.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -21,16 +21,16 @@ use crate::ticket::node::{endpoint_addr, public_key};
 use crate::wire::frame::{StreamError, next_len, read_rest, write_message};
 use crate::wire::messages::{self, ALPN_NAME, PEER_ADDRESSES_MAX_COUNT};
 
-/// A host name that is resolved repeatedly. A lookup that has timed out is kept for the next attempt, so that a slow resolver
-/// takes only one thread.
+/// A host name that is resolved repeatedly. If a DNS lookup times out, the next attempt waits for that same lookup, so a slow
+/// resolver occupies only one thread.
 pub struct PolledName {
-    /// The name.
+    /// The host name to resolve.
     pub name: HostName,
     lookup: Option<Lookup>,
 }
 
 impl PolledName {
-    /// A name that was not looked up yet.
+    /// Wraps `name` without resolving it yet.
     pub fn new(name: HostName) -> Self {
         Self { name, lookup: None }
     }
@@ -51,7 +51,7 @@ pub struct Caller {
 }
 
 impl Caller {
-    /// Calls from the endpoint of a node.
+    /// Creates a caller that dials from `endpoint`, and authenticates its calls with `secret`.
     pub fn new(endpoint: &NodeEndpoint, secret: ClusterSecret) -> Self {
         let bind_addr = endpoint.reach.bind_addr;
         let connect_timeout = endpoint.timeouts.connect;
@@ -109,10 +109,11 @@ impl Caller {
         })
     }
 
-    /// Sends one request to `node`, and returns the answer if it comes with a valid proof of the cluster secret.
+    /// Sends one request to `node`, and returns its answer. The answer must prove that `node` knows the cluster secret.
     ///
     /// # Errors
-    /// Why there is no such answer, as a phrase to be printed after the node's name.
+    ///
+    /// The reason why no valid answer arrived, as a phrase to be printed after the node's name.
     pub fn call<'a>(&'a self, node: &'a NodeInfo, request: Request) -> BoxFuture<'a, Result<Answer, String>> {
         Box::pin(async move {
             let addr = endpoint_addr(node).ok_or("presents an invalid key")?;

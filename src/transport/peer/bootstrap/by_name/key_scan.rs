@@ -1,7 +1,8 @@
 //! Learns the public key of the node at an address, as `ssh-keyscan` does.
 //!
-//! iroh dials only keys that it already knows. This begins a plain QUIC handshake, notes the key that the node presents,
-//! and aborts. No handshake completes, so the key is only a hint until a connection to it has proved the secret.
+//! iroh can dial a node only if it already knows the node's key. So this module begins a plain QUIC handshake, records the key
+//! that the node presents, and aborts. The handshake never completes, so the key is only a hint. It is trusted only after the
+//! node has proved, on a connection to that key, that it knows the cluster secret.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::pin::pin;
@@ -20,12 +21,13 @@ use rustls::{CertificateError, DigitallySignedStruct, SignatureScheme};
 use crate::network::crypto_provider::without_p384;
 use crate::wire::messages::ALPN_NAME;
 
-/// How long to wait for the second IP version once a node has answered on the first. It is the delay of Happy Eyeballs
-/// (RFC 8305).
+/// How long to keep waiting for a name's IPv6 addresses once a node has answered over IPv4, or the reverse. The value is the
+/// delay of Happy Eyeballs (RFC 8305).
 const OTHER_VERSION_TIMEOUT_MS: u64 = 250;
 
-/// Asks each address of one host name for its node's key. If a node answers over IPv4 but none over IPv6, or the reverse, the
-/// addresses of the unresponsive IP version are left out.
+/// Scans all addresses of one host name concurrently, and returns the node key or the error for each. Once the IPv4 scans have
+/// finished and found a node, the IPv6 scans get only `OTHER_VERSION_TIMEOUT_MS` more, and vice versa. If they take longer,
+/// their addresses are left out of the result.
 pub(super) async fn scan_all(
     addresses: Vec<SocketAddr>,
     timeout: Duration,
@@ -90,7 +92,7 @@ impl ResolvesClientCert for NoRawKey {
     }
 }
 
-/// Records the server's key, and trusts nothing.
+/// A certificate verifier that records the server's public key, and then always rejects it, which aborts the handshake.
 #[derive(Debug, Default)]
 struct KeyRecorder(OnceLock<PublicKey>);
 

@@ -1,14 +1,15 @@
-//! The shared secret, and its proofs.
+//! The cluster's shared secret, and the proofs by which a node shows that it knows the secret.
 //!
-//! A proof is HMAC-SHA-256, keyed with the secret, of the sender's role and 32 bytes from the connection's TLS exporter
-//! (RFC 8446, section 7.5). The exporter depends on the whole handshake, so a proof is valid on no other connection. The
-//! role keeps a callee from returning the caller's proof. The secret itself is never sent, and no key is derived from it.
+//! A proof is an HMAC-SHA-256 with the secret as its key. Its input is the sender's role (caller or callee) and 32 bytes from
+//! the connection's TLS exporter (RFC 8446, section 7.5). The exporter depends on the whole handshake, so a proof is valid on no
+//! other connection. The role keeps a callee from echoing the caller's proof as its own. The secret itself is never sent, and no
+//! key is derived from it.
 
 use iroh::endpoint::{Connection, ConnectionState};
 use ring::hmac;
 use subtle::ConstantTimeEq;
 
-/// The label of the exporter. It must stay stable.
+/// The label that is passed to the TLS exporter to get the bytes that a proof covers. It must stay stable.
 const EXPORTER_LABEL: &[u8] = b"EXPORTER-aspen-cluster-secret";
 
 /// The secret that all nodes of a cluster share.
@@ -16,14 +17,14 @@ const EXPORTER_LABEL: &[u8] = b"EXPORTER-aspen-cluster-secret";
 #[debug("ClusterSecret")]
 pub struct ClusterSecret(hmac::Key);
 
-/// The sender of a proof. The numbers must stay stable.
+/// Which end of the connection computes a proof of the secret. The numbers are part of the proof, and must stay stable.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Role {
     Caller = 1,
     Callee = 2,
 }
 
-/// Bytes that only the two ends of one connection know.
+/// Keying material exported from one TLS connection, which only its two ends know. It ties a proof of the secret to that connection.
 pub(super) struct Binding([u8; 32]);
 
 impl Binding {
@@ -39,7 +40,7 @@ impl Binding {
 }
 
 impl ClusterSecret {
-    /// The secret with these bytes.
+    /// Creates a `ClusterSecret` from the raw bytes of the secret.
     pub fn new(secret: &[u8]) -> Self {
         Self(hmac::Key::new(hmac::HMAC_SHA256, secret))
     }

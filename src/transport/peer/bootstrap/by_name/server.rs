@@ -1,4 +1,4 @@
-//! Checks a caller's proof of the secret, and answers its request.
+//! The server for calls by host name. It checks that the caller knows the cluster secret, and then answers its request.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -20,7 +20,7 @@ const SECRET_IS_MISSING: &str = "this node has no cluster secret";
 
 type Handler = Box<dyn Fn(PublicKey, Request) -> BoxFuture<'static, Answer> + Send + Sync>;
 
-/// Answers calls by name on this node's endpoint.
+/// Answers callers that have found this node by its host name, and that prove that they know the cluster secret.
 pub struct NameServer {
     secret: ClusterSecret,
     handler: Handler,
@@ -28,7 +28,8 @@ pub struct NameServer {
 }
 
 impl NameServer {
-    /// `handler` gets the key and the request of each caller that has proved the secret.
+    /// Creates the server. Once a caller has proved that it knows `secret`, `handler` is called with the caller's key and
+    /// request, and returns the answer.
     pub fn new<F>(
         secret: ClusterSecret,
         handler: impl Fn(PublicKey, Request) -> F + Send + Sync + 'static,
@@ -40,8 +41,8 @@ impl NameServer {
         Self { secret, handler, refusals: Mutex::default() }
     }
 
-    /// Serves one connection, and returns whether its caller proved the secret. `slot` is the connection's permit among the
-    /// limited handshakes, and is released as soon as the secret is proved.
+    /// Serves one connection, and returns whether the caller proved that it knows the cluster secret. `slot` is the connection's
+    /// permit under the limit on concurrent handshakes. It is released as soon as the proof is verified.
     pub(crate) async fn serve<S>(&self, connection: &Connection, slot: S) -> bool {
         let Some((mut send, request)) = read_request(connection).await else {
             connection.close(VarInt::from_u32(0), b"no valid request");
@@ -62,14 +63,15 @@ impl NameServer {
         let message = (self.handler)(key, request.message).await;
         let answer = Proved { proof: self.secret.prove(Role::Callee, &binding), message };
         if write_message(&mut send, &answer).await.is_ok() {
-            // The caller closes once it has read the answer.
+            // Wait for the caller to close the connection, which it does once it has read the answer.
             timeout(Duration::from_millis(WIRE_CONNECT_TIMEOUT_MS), connection.closed()).await.ok();
         }
         connection.close(VarInt::from_u32(0), b"answered");
         true
     }
 
-    /// Returns whether a caller proves the secret, or `None` if it sends no valid request.
+    /// Reads the caller's request without answering it, and returns whether it has a valid proof of the cluster secret. Returns
+    /// `None` if the caller sends no valid request.
     async fn is_proved_on(&self, connection: &IncomingZeroRttConnection) -> Option<bool> {
         let (_send, mut recv) = connection.accept_bi().await.ok()?;
         let request: Proved<Request> = read_first_within(&mut recv, NAME_REQUEST_MAX_BYTES).await.ok()?;
@@ -82,8 +84,8 @@ pub(crate) fn refuse(connection: &Connection) {
     connection.close(VarInt::from_u32(NO_SECRET), SECRET_IS_MISSING.as_bytes());
 }
 
-/// Returns the code and the reason with which to close a connection, or `None` if its caller proves the
-/// secret.
+/// Checks whether the caller knows the cluster secret, and returns `None` if it does. Otherwise returns the code and reason with
+/// which to close the connection. `server` is `None` if this node has no cluster secret.
 pub(crate) async fn refusal(
     server: Option<&NameServer>,
     connection: &IncomingZeroRttConnection,

@@ -21,15 +21,15 @@ use crate::peer::handlers::Handlers;
 use crate::wire::messages::{InstallSnapshot, OfferAnswer, OfferGrowing, SnapshotRpcMessage};
 use crate::wire::raft::SnapshotReply;
 
-/// Bytes of disk space that are needed for each byte of a snapshot until it is installed. They hold the snapshot's file and the
-/// database that is built from it.
+/// The disk space that receiving and installing a snapshot needs, as a multiple of the snapshot's size. It covers the snapshot's
+/// file and the database that is built from it.
 const DISK_BYTES_PER_SNAPSHOT_BYTE: u64 = 3;
 
 /// Receives a snapshot, has Raft install it, and answers the leader.
 pub(crate) async fn serve(handlers: Handlers, mut check: LeaderCheck, request: SnapshotRpcMessage) {
     let warn = |reason: &String| {
-        // Do not warn if the disk lacks space. That is already reported as a finding, which is logged only once however often
-        // the leader retries.
+        // Do not warn if the disk lacks space. The node already reports that as a finding of `aspen doctor`, and logs it only
+        // once, however often the leader retries.
         if handlers.disk.refusal(std::time::Instant::now()).is_none() {
             tracing::warn!("a snapshot from the leader was not installed: {reason}");
         }
@@ -111,7 +111,7 @@ async fn receive_rest(
     install(handlers, length, header, chunks, incoming).await
 }
 
-/// Refuses a snapshot of `len` bytes, of which `received` are on the disk already, if the rest does not fit.
+/// Fails if the disk lacks the space to receive and install a snapshot of `len` bytes. `received` of those bytes are already on disk.
 async fn ensure_disk_space(handlers: &Handlers, len: u64, received: u64) -> Result<(), String> {
     let needed = len.saturating_mul(DISK_BYTES_PER_SNAPSHOT_BYTE) - received;
     handlers.disk.space_for_snapshot(needed).await.map_err(|no_space| {
@@ -166,14 +166,14 @@ async fn install(
     installed
 }
 
-/// Has Raft install a snapshot. Returns once all that the snapshot covers is on disk.
+/// Has Raft install a snapshot, and returns this node's vote once the installed data is on disk.
 async fn pass_to_raft(handlers: &Handlers, vote: Vote, snapshot: Snapshot) -> SnapshotReply {
     let response = handlers.raft.install_full_snapshot(vote, snapshot).await;
     response.map(|SnapshotResponse { vote }| vote).map_err(|error| error.to_string())
 }
 
-/// Writes the missing chunks of a snapshot to `incoming`. After each step it calls `build` with the number of bytes
-/// received so far. The sender waits while `build` runs.
+/// Writes the arriving `chunks` of a snapshot to `incoming`, and fails if their total does not match `length`. After every
+/// `RECEIVE_STEP_BYTES`, calls `build` with the number of bytes received so far. The sender waits while `build` runs.
 pub(crate) async fn receive_chunks<F: Future<Output = io::Result<()>>>(
     length: Length,
     chunks: impl Stream<Item = Result<Bytes, String>>,
