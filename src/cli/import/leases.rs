@@ -116,7 +116,7 @@ impl Leases {
         let polls = stream::repeat(()).then(|()| tokio::time::sleep(POLL_INTERVAL));
         let due = polls.flat_map(|()| stream::iter(self.due())).map(Ok);
         let renewals = due.try_for_each_concurrent(RENEWALS_MAX_COUNT, |lease| self.renew(client, lease));
-        renewals.await.expect_err("the looks have no end")
+        renewals.await.expect_err("the polls never end")
     }
 
     fn due(&self) -> Vec<u64> {
