@@ -55,7 +55,7 @@ impl Caught {
         // SAFETY: The default action runs no code of this process.
         let handler = unsafe { native::sigaction(signal, &default) }.expect("the signal was caught");
         native::raise(signal).expect("a process may signal itself");
-        // SAFETY: This reinstalls, unchanged, the handler that the call above replaced.
+        // SAFETY: This reinstalls, unchanged, the handler that the `sigaction` call above replaced.
         unsafe { native::sigaction(signal, &handler) }.expect("the signal was caught");
     }
 }

@@ -212,7 +212,7 @@ impl Failures {
         }
     }
 
-    /// Returns why a node must not take part, if a recent dial failed because that node is unfit.
+    /// Returns why a node must not take part, if a recent dial failed because that node has lost data or its binary is too old.
     pub(crate) fn unfit_because(&self, node_id: NodeId) -> Option<String> {
         self.lock().values().find_map(|failure| match &failure.last {
             LinkError::Unfit { node_id: unfit, reason }
