@@ -29,7 +29,7 @@ use self::declared::Declared;
 /// The prefix of every client token, which distinguishes it from a user's token. Must stay stable.
 pub const CLIENT_TOKEN_PREFIX: &str = "aspentoken";
 
-/// The tokens, keys and users of a node's settings.
+/// The credentials that a node's settings list: node tokens, clients' public keys, and users with their roles.
 #[derive(Clone, Debug, Default)]
 pub struct Configured {
     /// The node's own token, and a second one while the token is being rotated.
@@ -40,7 +40,7 @@ pub struct Configured {
     pub declared: Arc<Declared>,
 }
 
-/// Looks up the tokens and keys that this node admits. Clones share the same list.
+/// Looks up the tokens and public keys that this node accepts from clients. Clones share the same list.
 #[derive(Clone, Default, derive_more::Debug)]
 #[debug("AccessList")]
 pub struct AccessList(Arc<Inner>);
@@ -51,7 +51,8 @@ struct Inner {
     /// A copy of the setting `auth_enabled`, so that an anonymous request takes no lock.
     needs_auth: AtomicBool,
     configured: Mutex<Configured>,
-    /// The latest `Declared` settings whose users, roles and grants were all found in the cluster. Set by `note_ensured`.
+    /// The latest `Declared` settings that this node has confirmed: all their users, roles and grants exist in the cluster. Set
+    /// by `note_ensured`.
     ensured: Mutex<Weak<Declared>>,
     reader: OnceLock<StateReader>,
     /// A cache of the cluster's client list, with the auth revision (the version of users, roles and clients) at which it was read.
@@ -64,7 +65,7 @@ struct Inner {
 pub struct TokenSwitched;
 
 impl AccessList {
-    /// Creates a list that admits the tokens and keys of the settings.
+    /// Creates a list that accepts the tokens and public keys in `configured`.
     pub fn new(configured: Configured) -> Self {
         let needs_token = !configured.tokens.is_empty();
         let needs_auth = configured.declared.enables_auth.into();
@@ -82,8 +83,8 @@ impl AccessList {
         self.0.reader.set(reader).ok();
     }
 
-    /// Replaces the tokens, keys and users of the settings. Returns a description of each added or removed
-    /// token and client, such as "removed a node token". The descriptions contain no secrets.
+    /// Replaces the tokens, public keys and users that came from the settings with `new`. Returns a description of each added or
+    /// removed token and client, such as "removed a node token". The descriptions contain no secrets.
     pub fn reload(&self, new: Configured) -> Result<Vec<String>, TokenSwitched> {
         if new.tokens.is_empty() == self.0.needs_token {
             return Err(TokenSwitched);
@@ -96,7 +97,8 @@ impl AccessList {
         Ok(changes)
     }
 
-    /// The cluster's time, by which tokens and tickets expire, in milliseconds since 1970.
+    /// Returns the cluster's time in milliseconds since 1970, or the local time until `follow` is called. Tokens and tickets
+    /// expire by this time.
     pub fn now_ms(&self) -> u64 {
         self.0.reader.get().map_or_else(now_ms, |reader| reader.clock().now_ms())
     }
@@ -149,7 +151,7 @@ impl AccessList {
         self.replicated().iter().find(|client| client.token_hash == hash).cloned()
     }
 
-    /// Returns the client that has this key. The node's settings take precedence over the cluster's list.
+    /// Returns the client that has this public key. Searches the node's settings first, then the cluster's client list.
     pub fn client_with_key(&self, key: &PublicKey) -> Option<Arc<Client>> {
         let find =
             |clients: &[Arc<Client>]| clients.iter().find(|client| *client.public_key == key.0).cloned();

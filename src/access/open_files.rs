@@ -6,17 +6,19 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Number of file descriptors that client connections may not use. They are kept for health probes, for the relay (two per
-/// connection until it is admitted), and 1,024 for log segments, databases, snapshots, peers and the runtime.
+/// Number of file descriptors that client connections may not use. They are reserved for:
+/// - Health probes.
+/// - The relay server: one per admitted connection, and two per connection that is not admitted yet.
+/// - Log segments, databases, snapshots, peers and the runtime: 1,024 in total.
 const RESERVED_COUNT: usize =
     HTTP_PROBES_MAX_COUNT + RELAY_CLIENTS_MAX_COUNT + 2 * RELAY_ARRIVALS_MAX_COUNT + 1_024;
 
-/// The node warns if its open file limit is below this number. Of the 4,096 descriptors that this leaves for clients,
-/// unauthenticated connections can take half.
+/// The node warns if its open file limit is below this number. Such a limit leaves 4,096 descriptors for clients, and
+/// unauthenticated connections can take half of them.
 const OPEN_FILES_MIN_COUNT: u64 = RESERVED_COUNT as u64 + 4_096;
 
-/// Returns how many client connections the node accepts: as many as its limit on open files allows, up to
-/// [`HTTP_CONNECTIONS_MAX_COUNT`].
+/// Returns the node's limit on client connections: the open file limit minus the descriptors reserved for other uses. The result
+/// is at least half the open file limit, but never more than [`HTTP_CONNECTIONS_MAX_COUNT`].
 pub fn connections_max_count() -> usize {
     let allowed = getrlimit(Resource::Nofile).current.and_then(|allowed| usize::try_from(allowed).ok());
     connections_within(allowed.unwrap_or(usize::MAX))
@@ -51,9 +53,11 @@ pub const HTTP_PROBES_MAX_COUNT: usize = 64;
 /// Maximum number of admitted connections to this node's relay server. Each node and each client that uses the relay needs one.
 pub const RELAY_CLIENTS_MAX_COUNT: usize = 256;
 
-/// Maximum number of relay connections that are not admitted yet: callers that are proving their key, the
-/// short connections with which nodes measure latency, and unauthenticated peers. It allows all nodes of a
-/// cluster to connect at once.
+/// Maximum number of relay connections that are not admitted yet. It allows all nodes of a cluster to connect at once. These
+/// connections count:
+/// - Those whose callers are still proving their identity.
+/// - The short ones with which nodes measure latency.
+/// - Those of unauthenticated peers.
 pub const RELAY_ARRIVALS_MAX_COUNT: usize = 128;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! A client connection that arrives on the peer port, tunneled by `aspen connect`, and is then served by the client port.
+//! A client connection that `aspen connect` tunnels to the node's peer port. The node serves it like a connection to its client port.
 
 use std::net::SocketAddr;
 
@@ -13,7 +13,7 @@ pub type Halves = (Box<dyn AsyncRead + Send + Unpin>, Box<dyn AsyncWrite + Send 
 pub struct Tunneled {
     /// The byte streams from and to the client.
     pub halves: Halves,
-    /// The key of the client.
+    /// The client's public key.
     pub key: PublicKey,
     /// The address on which the client's `aspen connect` process listens for applications.
     pub listen: SocketAddr,

@@ -17,8 +17,8 @@ use tokio::task::spawn_blocking;
 
 use crate::listener::BACKLOG_MAX_COUNT;
 
-/// Time without a new connection after which the node checks that its socket file still exists. Clients retry for longer than
-/// this, so they survive a deleted file being created again.
+/// After this long without a new connection, the node checks that its socket file still exists, and recreates a deleted one.
+/// Clients retry for longer than this, so they reach the new socket.
 const FILE_CHECK_INTERVAL_MS: u64 = 1_000;
 
 /// A listening socket. Dropping it removes its file.
