@@ -43,8 +43,8 @@ impl Subscription {
         *self.0.borrow()
     }
 
-    /// Waits until this node has had no leader, or has not been serving, for [`LEADERLESS_MAX_COUNT`] consecutive polls. In that
-    /// state it gets no new changes. Polls before this call do not count.
+    /// Waits until this node has had no leader, or has not been serving, for [`LEADERLESS_MAX_COUNT`] consecutive polls. Such a
+    /// node receives no new writes to pass on to streams. Polls before this call do not count.
     pub(crate) async fn stuck(mut self) {
         let mut earlier_count = self.latest().stuck_count;
         while self.latest().stuck_count < earlier_count + LEADERLESS_MAX_COUNT {

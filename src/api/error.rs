@@ -225,7 +225,8 @@ impl ApiError {
         ErrorBody { details: self.details(), ..ErrorBody::new(code, self.to_string(), action) }
     }
 
-    /// The `details` of the JSON body, for errors that this crate defines.
+    /// Returns the fields for `details` in the JSON error body, such as the limit that was exceeded. Empty for `Kv` and
+    /// `Cluster` errors, which build their own bodies.
     fn details(&self) -> Map<String, Value> {
         let fields: Vec<(&str, Value)> = match self {
             Self::BadJson(error) => {
@@ -469,10 +470,10 @@ impl IntoResponse for ApiError {
     }
 }
 
-/// Why a peer could not be added or removed.
+/// Why a peer could not be added or removed. A peer is another node that may connect to this one, and need not be a cluster member.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
-    /// The ticket is malformed, or its node cannot be a peer of this one.
+    /// The ticket (a string with another node's ID and addresses) is malformed, or that node cannot be a peer of this one.
     #[error("invalid ticket: {reason}")]
     BadTicket {
         /// What is wrong with the ticket.

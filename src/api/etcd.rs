@@ -1,7 +1,7 @@
-//! etcd's API, version 3: as gRPC, and as JSON under `/v3/`.
+//! Implements etcd's API, version 3: as gRPC, and as JSON under `/v3/`.
 //!
-//! Each method is one function from a request to a response, which [`grpc`] and [`gateway`] both serve. Names, error
-//! codes and texts are those that etcd's clients know. `docs/etcd.md` lists the differences.
+//! Each method has one handler function, which both [`grpc`] and [`gateway`] call. Method names, error codes and error messages
+//! match etcd's, because clients rely on them. `docs/etcd.md` lists the differences.
 
 mod anonymous;
 mod auth;
@@ -85,8 +85,8 @@ impl Shared {
 
 impl Etcd {
     /// Identifies the sender of a request. If the client requires a leader (`hasleader`), first waits up to `LEADER_WAIT_MS` for
-    /// one, and then fails with `NoQuorum`. Waiting helps because a newly started node finds its leader in a moment, and some
-    /// clients do not retry.
+    /// one, and fails with `NoQuorum` if there is still none. Waiting helps because a newly started node finds its leader in a
+    /// moment, and some clients do not retry.
     async fn caller_with_leader(&self, credentials: &Credentials) -> Result<Caller, Refusal> {
         let mut began = None;
         while credentials.needs_leader && !self.service()?.replica.has_leader() {
@@ -99,7 +99,7 @@ impl Etcd {
         self.caller(credentials)
     }
 
-    /// Fetches the current users and roles from the leader, which works even if this node has not applied their last changes yet.
+    /// Fetches the current users and roles from the leader, so that this node sees changes to them that it has not applied yet.
     async fn refresh_auth(&self) -> Result<(), Refusal> {
         Ok(self.service()?.leader_reads.refresh().await.map(drop)?)
     }
@@ -131,7 +131,7 @@ impl Etcd {
 pub(crate) fn methods() -> Methods {
     Methods::default()
         .keys::<_, RangeResponse, _, _>("etcdserverpb.KV/Range", &["kv/range"], kv::range)
-        // As with etcd, this method has no path in the gateway.
+        // As in etcd, the JSON gateway does not serve this method.
         .keys::<_, RangeStreamResponse, _, _>("etcdserverpb.KV/RangeStream", &[], |etcd, caller, request| {
             kv::range_stream(etcd, caller, request)
                 .map_ok(|answer| method::Answered::Chunked(Box::new(answer)))

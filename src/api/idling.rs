@@ -13,7 +13,7 @@ const PATHS: [&str; 6] = [
 const GATEWAY_PATHS: [&str; 5] =
     ["watch", "lease/keepalive", "lock/lock", "election/campaign", "election/observe"];
 
-/// Whether a call of this path may stay open for ever.
+/// Whether a request to `path` may stay open indefinitely, because it is a stream or waits for a lock or an election.
 pub(crate) fn may_idle(path: &str) -> bool {
     let of_gateway = path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"));
     of_gateway.is_some_and(|path| GATEWAY_PATHS.contains(&path)) || PATHS.contains(&path)

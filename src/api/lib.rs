@@ -90,8 +90,8 @@ use aspen_store::memory::MemorySizes;
 use aspen_store::memory::fair_queue::Flow;
 use aspen_store::runtime::boxed_in_place;
 
-/// Maximum length of an HTTP request's head (its request line and headers). The longest token takes a sixteenth of this. The
-/// heads of all unauthenticated connections together take at most 32 MiB.
+/// Maximum length of an HTTP request's head (its request line and headers). It is sixteen times the longest bearer token. With
+/// this limit, the heads on all unauthenticated connections together take at most 32 MiB.
 pub const HTTP_HEADER_MAX_BYTES: usize = 16 * 1024;
 
 const _: () = assert!(HTTP_TOKEN_MAX_BYTES * 16 <= HTTP_HEADER_MAX_BYTES);
@@ -131,9 +131,9 @@ pub struct ApiState {
     pub peers: Arc<dyn PeerExchange>,
     /// Counts the reads and writes of clients.
     pub load: Arc<Load>,
-    /// The metrics of the node.
+    /// Renders the node's metrics as text.
     pub render_metrics: RenderMetrics,
-    /// The metrics of the iroh endpoint.
+    /// Renders the iroh endpoint's metrics as text.
     pub render_iroh_metrics: RenderMetrics,
     /// Cancelled when the node stops, which ends all open streams.
     pub stopping: CancellationToken,
@@ -172,13 +172,14 @@ impl Bounds {
     }
 
     /// How long a request may wait in a queue that makes no progress. This must be shorter than the request timeout. Otherwise
-    /// the requests ahead would time out first, which would count as progress and prolong the wait.
+    /// the requests ahead in the queue would time out first. The queue would count that as progress, and the wait would
+    /// continue.
     fn wait(&self) -> Duration {
         self.request_timeout * 4 / 5
     }
 }
 
-/// What all requests share.
+/// The state that all request handlers share: the node's components, and the API's limits, queues and metrics.
 struct Shared {
     api: ApiState,
     bounds: Bounds,
@@ -193,7 +194,7 @@ struct Shared {
     writes: WriteWindows,
     /// The memory budgets for decoded operations and for replies.
     replies: Arc<ReplyMemory>,
-    /// Runs the decompressing, counting and parsing of long request bodies on blocking threads.
+    /// Uses blocking threads to decompress long request bodies, count their list elements and parse them.
     parsing: Offload,
     /// Runs calls with many operations on blocking threads. These calls have their own queue, because they would use up their
     /// timeouts if they waited in the queue of `parsing`.
@@ -232,7 +233,7 @@ pub struct Api {
 }
 
 impl Api {
-    /// The API of a node.
+    /// Creates a node's API, with request limits that are derived from `state.memory`.
     pub fn new(state: ApiState) -> Self {
         let bounds = Bounds::of(&state.memory);
         Self::within(state, bounds)

@@ -181,7 +181,8 @@ async fn answer<F: Future<Output = Response>>(
     handler: impl FnOnce(Request) -> F,
 ) -> Result<Response, ApiError> {
     let is_open = kind == Kind::Probes;
-    // If the node requires a token, `admit` has already checked the sender. Such a sender is served even beyond the connection limit.
+    // A connection beyond the connection limit normally serves only probes, monitoring and operators. But if the node requires a
+    // token, `admit` has already verified the sender, and the request is served anyway.
     let has_shown_token = shared.api.access.needs_token();
     if sender.connection.is_for_probe
         && !is_open
@@ -340,6 +341,7 @@ pub(crate) enum Kind {
     Waits,
     /// The method logs a user in, and returns the token that other methods require. So it needs no credentials itself.
     LogsIn,
-    /// The method reveals only whether the node is ready, or the route is one of `OPEN_PATHS`. So anyone may call it.
+    /// Anyone may call the method, without credentials. It is either a health check, which reveals only whether the node is
+    /// ready, or one of `OPEN_PATHS`.
     Probes,
 }

@@ -62,8 +62,8 @@ impl Refusal {
         Self::Status(with_reason(Status::unavailable(NO_CONNECTION), reason))
     }
 
-    /// Converts this error to the one that a write request must return. A lack of memory becomes `RESOURCE_EXHAUSTED`, because
-    /// after `UNAVAILABLE` the client could not know whether the write took effect. Other errors are unchanged.
+    /// Converts this error for use in the response to a write. An out-of-memory error gets the code `RESOURCE_EXHAUSTED`,
+    /// because after `UNAVAILABLE` the client could not know whether the write took effect. Other errors are unchanged.
     pub(crate) fn of_write(self) -> Self {
         match self {
             Self::NoMemory(message) => Status::resource_exhausted(message).into(),
@@ -211,8 +211,8 @@ fn code_of(error: &KvError) -> Code {
         | KvError::TooManyLeases { .. }
         | KvError::RangeTooLarge { .. }
         | KvError::HistoryTooLong { .. } => Code::ResourceExhausted,
-        // `known` must not give this error etcd's text "too many requests". etcd's Go client would derive the code from that
-        // text, and ignore the `Unavailable` that is sent here.
+        // Send `Unavailable` with Aspen's own text. Do not map this error to etcd's text "too many requests" in `known`: etcd's
+        // Go client would derive the code from that text, and ignore `Unavailable`.
         KvError::RepliesFull { .. } => Code::Unavailable,
         error if error.is_transient() => Code::Unavailable,
         _ => Code::InvalidArgument,

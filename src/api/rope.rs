@@ -14,9 +14,9 @@ use futures::{StreamExt, stream};
 /// Approximate length of each chunk of encoded output. Keys and values of at least this length stay shared instead of being copied.
 const CHUNK_BYTES: usize = 48 * 1024;
 
-/// How many bytes of a long value are converted to base64 or escaped text at a time. It is small, because memory is reserved
-/// only for the one copy of the value that all watchers share. It is a multiple of 3, so that base64 pads only the last chunk of
-/// a value.
+/// How many bytes of a long value are converted to base64 or escaped text at a time. It is small because each watcher has its
+/// own converted chunk, for which no memory is reserved. Only the value itself, which all watchers share, has a reservation. It
+/// is a multiple of 3, so that base64 pads only the last chunk of a value.
 const TEXT_CHUNK_BYTES: usize = 3 * 1024;
 
 /// The most encoded bytes that an encoder may keep unsent while it waits for more events. If it has more, it sends them before
@@ -26,7 +26,7 @@ const KEPT_TAIL_MAX_BYTES: usize = 4 * 1024;
 /// A stream of the events of one watch message, in small batches.
 pub(crate) type Events<E> = BoxStream<'static, Result<Vec<Event>, E>>;
 
-/// How a key or a value is written.
+/// How a key or a value is encoded in a watch message.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ByteFormat {
     Raw,

@@ -4,16 +4,17 @@
 //! These limits apply to a slow or unresponsive client, from the first byte to the last:
 //!
 //! - The number of connections is limited; see [`connection`].
-//! - A request's head may take at most `HTTP_HEADER_MAX_BYTES`.
-//! - The head must arrive within [`limits::HTTP_HEADER_TIMEOUT_MS`]. That also limits a connection's idle time until one of its
-//!   requests is authorized.
-//! - After that, a connection may idle indefinitely, as long as the client answers TCP's keep-alive probes.
+//! - A request's head (its request line and headers) may take at most `HTTP_HEADER_MAX_BYTES`.
+//! - The head must arrive within [`limits::HTTP_HEADER_TIMEOUT_MS`]. This timeout also limits a connection's idle time, until
+//!   one of its requests is authorized.
+//! - Once a request is authorized, its connection may idle indefinitely, as long as the client answers TCP's keep-alive probes.
 //! - [`limits::HTTP_REQUEST_TIMEOUT_MS`] limits each wait for more of a request's body, and then the work on the request.
 //! - etcd's clients keep idle HTTP/2 connections open. Such a connection must answer each ping (see [`http2`]).
-//! - An HTTP/2 connection must send an authorized request within [`limits::HTTP_HEADER_TIMEOUT_MS`], unless a client has
-//!   authenticated from its address before. A login that has begun by then is answered first, and a health watch may continue.
+//! - An HTTP/2 connection is closed if it sends no authorized request within [`limits::HTTP_HEADER_TIMEOUT_MS`], unless a client
+//!   has authenticated from its address before. A login in progress is answered first, and a gRPC health watch keeps the
+//!   connection open.
 //! - A client must keep reading its reply; see [`write_timeout`] and `admission/sending.rs`.
-//! - When the node stops, requests in flight get [`limits::STOP_TIMEOUT_MS`], and then their connection is closed.
+//! - When the node stops, requests in flight get [`limits::STOP_TIMEOUT_MS`] to finish, and then their connection is closed.
 //!
 //! Input that is not HTTP gets status 400 without a body, and its connection is closed.
 
@@ -384,13 +385,13 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
     }
 }
 
-/// Enforces the timeout in which an HTTP/2 connection must authenticate. Returns only if the caller must drop the connection,
-/// because it has neither authenticated nor got permission to idle (see `Connection::try_keep`).
+/// Enforces the time limit within which an HTTP/2 connection must authenticate. Returns only if the caller must drop the
+/// connection. That is the case if the time is up and the connection may not stay open while idle (see `Connection::try_keep`).
 ///
 /// In two cases, this function instead closes the connection gracefully by cancelling `ending`, and never returns:
 ///
-/// - The connection may not idle, but a login was in progress at the timeout.
-/// - The connection may idle, but it exceeds the connection limit.
+/// - The connection may not stay open, but a login was in progress when the time was up.
+/// - The connection could stay open, but it exceeds the node's connection limit.
 async fn expiry(known: &Connection, ending: &CancellationToken) {
     tokio::time::sleep(header_timeout(known)).await;
     // Extend the timeout while a health call, such as a load balancer's watch, is in progress. Such a call needs no token, so it

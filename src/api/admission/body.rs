@@ -184,7 +184,8 @@ async fn read(
                 Priority::Bulk,
                 read_bytes.saturating_sub(UNCHARGED_MAX_BYTES),
             )?;
-            // This future runs only if the body has not arrived yet. It is boxed so that other requests do not pay for its size.
+            // The stall check is reached only if the read has to wait for more of the body. Box its future, so that it does not
+            // enlarge the future of every request.
             Err(Box::pin(stalls::must_give_way(shared, sender, false)).await)
         };
         let has_more = tokio::select! {

@@ -44,11 +44,11 @@ pub(crate) fn ensure_within_ceiling(count: usize) -> Result<(), KvError> {
     if count > max_ops { Err(KvError::TooManyOps { ops: count, max_ops }) } else { Ok(()) }
 }
 
-/// Reserves memory to decode `count` list elements, such as operations. Returns `None` if so few elements need no reservation.
+/// Reserves memory to decode `count` list elements, such as operations. Returns `None` if `count` is too small to need a reservation.
 ///
 /// Refuses a count above `TXN_NESTED_OPS_CEILING_COUNT`. Also refuses a count that needs more memory than the node's headroom
-/// (its memory outside all budgets). The headroom check does not apply to counts that the configured limits allow in a flat
-/// transaction.
+/// (its memory outside all budgets). A count that the configured limits allow in a transaction without nesting always passes the
+/// headroom check.
 pub(crate) async fn reserve(
     shared: &Shared,
     sender: &Credentials,

@@ -18,7 +18,8 @@ use crate::auth::authenticate::Credentials;
 use crate::error::ApiError;
 use crate::{Bounds, Shared};
 
-/// Longest body that counts as small. Small ones do not wait behind large ones.
+/// Maximum length of a request body that counts as small. Small bodies have their own queues for memory, so they do not wait
+/// behind large ones.
 pub(super) const SMALL_MAX_BYTES: usize = 64 * 1024;
 
 /// Maximum number of small bodies that may wait for memory in each of the two queues for small requests.
@@ -32,8 +33,8 @@ const _: () = assert!(
     LARGE_WAITING_MAX_COUNT * aspen_store::memory::MemorySizes::LARGEST.stream_window_bytes < 1 << 31
 );
 
-/// While a body waits, its buffered bytes are charged to the node's memory budget, except for this many. The fixed charge for
-/// each call already covers them.
+/// Number of bytes that a waiting request body may buffer for free, because the fixed charge for each call covers them. Further
+/// buffered bytes are charged to the node's memory budget.
 pub(super) const UNCHARGED_MAX_BYTES: usize = 1024;
 
 /// The memory for request bodies, divided among three queues: small writes, other small requests, and large bodies.
@@ -41,7 +42,8 @@ pub(crate) struct InputAccount {
     small_writes: Queue,
     other_small: Queue,
     pub(crate) large: Queue,
-    /// The longest body that counts as small. It fits its HTTP/2 stream's window, so it can arrive before its memory is reserved.
+    /// Maximum length of a body that counts as small. Such a body fits in its HTTP/2 stream window, so it can arrive before its
+    /// memory is reserved.
     pub(super) small_max_bytes: usize,
 }
 
@@ -125,8 +127,8 @@ impl BodyBudget {
         self.bytes.keep(bytes.max(self.share_bytes));
     }
 
-    /// Releases the body's reservation in the input queue, and returns a charge against the budget for open calls instead.
-    /// `bytes` is the body's length. Used for calls that may last for hours, such as waiting for a lock.
+    /// Releases the body's reservation in the memory budget for request bodies, and returns a charge against the budget for open
+    /// calls instead. `bytes` is the body's length. Used for calls that may last for hours, such as waiting for a lock.
     pub(crate) fn leave_queue(
         &mut self,
         shared: &Shared,

@@ -39,15 +39,15 @@ const RESERVE_DIVISOR: usize = 64;
 /// Maximum size of each priority's memory reserve, which lower priorities cannot use. It is enough for thousands of calls.
 const RESERVE_MAX_BYTES: usize = 16 * 1024 * 1024;
 
-/// One part in this many of the `OpenAccount`'s capacity is reserved for optional buffers, which only improve speed.
+/// The `OpenAccount`'s capacity divided by this number is reserved for optional buffers, which only improve speed.
 const SPARE_DIVISOR: usize = 20;
 
 /// Sets the rate limit on refused calls: the node allows `capacity_bytes / BYTES_PER_REFUSAL` refusals per second. Refusals take
 /// memory too, because h2 keeps half a kilobyte for five seconds for each refused stream.
 const BYTES_PER_REFUSAL: usize = 20 * 1024;
 
-/// The burst size of the rate limit on refused calls: this much time's worth of refusals at the allowed rate. After such a
-/// burst, each further refusal pauses reading from its connection, for up to about this long.
+/// The burst size of the rate limit on refused calls: the node may refuse at once as many calls as the rate allows in this time.
+/// After such a burst, each further refusal pauses reading from the call's connection, for up to about this long.
 const REFUSAL_BURST: Duration = Duration::from_secs(2);
 
 /// The priority of a memory charge. The higher it is, the fuller the `OpenAccount` may be for the charge to succeed. The
@@ -155,8 +155,8 @@ impl OpenAccount {
         self.charge(connection, priority, CALL_BYTES + head_bytes)
     }
 
-    /// Returns the memory usage up to which a charge of this priority succeeds. `Priority::Bulk` memory, mostly writes, does not
-    /// count towards this limit, so that a flood of writes does not lock out new connections.
+    /// Returns the limit on memory usage for charges of this priority. Memory charged as `Priority::Bulk`, mostly writes, does
+    /// not count towards this limit, so that a flood of writes does not lock out new connections.
     pub(crate) fn idle_limit_bytes(&self, priority: Priority) -> usize {
         match priority {
             Priority::Stream => self.limit_bytes(Priority::Bulk) - 3 * self.reserve_bytes(),

@@ -58,8 +58,8 @@ pub(crate) async fn write_out<T: Send + 'static>(
     runtime::blocking(work).await.map_err(|ended| KvError::Stopping { reason: ended.to_string() })
 }
 
-/// Charges the memory of a long reply to a GET, such as the metrics page, unless that memory is already reserved. If the charge
-/// fails, the request is refused after its handler has run, which is safe because a GET changes nothing.
+/// Charges a long reply to a GET, such as the metrics page, to the node's memory budget, unless its memory is already reserved.
+/// If the budget is full, the request is refused although its handler has run. That is safe because a GET changes nothing.
 pub(crate) fn charge_report(
     shared: &Shared,
     sender: &Credentials,

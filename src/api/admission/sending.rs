@@ -35,14 +35,15 @@ use crate::Shared;
 /// The most bytes of a reply that are handed to its connection at once: one frame of HTTP/2.
 const PIECE_MAX_BYTES: usize = 16 * 1024;
 
-/// The most bytes of a reply that are handed to its connection at once while the node has no memory to spare.
+/// The most bytes of a reply that are handed to its connection at once if the memory budget for optional buffers is full. Such a
+/// small chunk has no memory reservation of its own.
 const UNCHARGED_PIECE_MAX_BYTES: usize = 2 * 1024;
 
 /// The memory that a chunk of a reply takes in h2's send queue, in addition to its bytes.
 const PIECE_OVERHEAD_BYTES: usize = 512;
 
-/// Number of stall checks (five minutes) after which a stalled reply is dropped even if no request waits for its memory. If the
-/// reply's revision was compacted meanwhile, the reply prevents the state's database file from reusing pages.
+/// Number of stall checks (five minutes) after which a stalled reply is dropped even if no request waits for its memory.
+/// Otherwise a reply that reads a revision which has since been compacted would keep the database file from reusing pages.
 const IDLE_CHECKS_MAX_COUNT: u32 = 1_200;
 
 /// The response extension that marks a streaming response. A stream's client may pause reading indefinitely, unless another
@@ -92,8 +93,8 @@ struct Content {
 struct Progress {
     /// Whether the reply is waiting for its client to read, rather than for this node to produce more data.
     awaits_client: bool,
-    /// Two counters: the bytes passed to the connection, and the number of stall checks. A stall check resets both if the client
-    /// has read `STEP_BYTES`, or if the reply is not waiting for the client.
+    /// `handed_bytes` counts the bytes passed to the connection, and `checks_count` counts the stall checks. A stall check
+    /// resets both if the client has read `STEP_BYTES`, or if the reply is not waiting for the client.
     handed_bytes: usize,
     checks_count: u32,
     /// Whether the reply is in the list for the next stall check, [`Unsent`].
@@ -178,7 +179,7 @@ fn poll_piece(transfer: &Arc<Mutex<Transfer>>, context: &mut Context<'_>) -> Pol
     if !std::mem::replace(&mut progress.is_listed, true) {
         check_soon(shared, transfer);
     }
-    // A chunk does not end inside a character of UTF-8, because some clients decode each HTTP chunk by itself.
+    // End each chunk at a UTF-8 character boundary, because some clients decode each HTTP chunk by itself.
     let is_boundary = |at: &usize| rest.get(*at).is_none_or(|byte| byte & 0xc0 != 0x80);
     let length_within = |max: usize| (max - 3..=max).rfind(is_boundary).unwrap_or(max).min(rest.len());
     let (bytes, uncharged_bytes) = (length_within(PIECE_MAX_BYTES), length_within(UNCHARGED_PIECE_MAX_BYTES));
@@ -237,8 +238,8 @@ fn must_give_way(shared: &Shared, is_stream: bool, checks_count: u32) -> bool {
         // A stream's unread messages are charged to the `OpenAccount`. So drop a stalled stream once that budget is too full to
         // admit writes.
         _ if is_stream && is_refused(Priority::Bulk) => true,
-        // A line of the etcd JSON gateway is waiting for memory from the `spare` pool. Both replies and streams can hold that
-        // memory, so drop this stalled response whichever it is.
+        // The etcd JSON gateway is waiting for memory from the `spare` pool to encode a line of a stream. Both replies and
+        // streams can hold that memory, so drop this stalled response whichever it is.
         _ if shared.replies.spare.has_waiter_of(|_| true) => true,
         Some(service) if is_stream => service.replica.reader().is_short_of_event_memory(),
         _ => shared.replies.is_short() || is_refused(Priority::Call) || checks_count > IDLE_CHECKS_MAX_COUNT,

@@ -11,8 +11,8 @@ use crate::Shared;
 use crate::auth::authenticate::Credentials;
 use crate::error::ApiError;
 
-/// The bytes that a client must send or read within three seconds, or else count as stalled. This is almost a full HTTP/2 frame,
-/// and 6 kB/s is fast enough.
+/// The bytes that a client must send or read within three seconds, or else count as stalled. This is almost a full HTTP/2 frame.
+/// A client that transfers 6 kB/s never counts as stalled.
 pub(super) const STEP_BYTES: usize = 16_000;
 
 pub(super) const CHECK_INTERVAL_MS: u64 = 250;
@@ -26,9 +26,9 @@ pub(super) const STALLED_CHECKS_COUNT: u32 = 12;
 const TURN_CHECKS_MAX_COUNT: u32 = 480;
 
 /// Detects a stalled request body. The caller runs this future while it waits for the body's next `STEP_BYTES`. While other
-/// bodies arrive on the same connection, it extends the request's deadline.
+/// bodies arrive on the same connection, the future extends the request's deadline.
 ///
-/// Returns an error once the body has stalled, if it holds memory (`has_memory`) that another request waits for. Otherwise it
+/// Returns an error once the body has stalled while it holds memory (`has_memory`) that another request waits for. Otherwise it
 /// never returns.
 pub(super) async fn must_give_way(shared: &Shared, sender: &Credentials, has_memory: bool) -> ApiError {
     let pool = &shared.input.large.turns;

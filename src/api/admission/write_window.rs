@@ -142,8 +142,8 @@ where
     written
 }
 
-/// Returns a `NoQuorum` error once this node has had no leader for `REQUEST_TIMEOUT_MS` without a break. An admitted write waits
-/// equally long for a leader.
+/// Returns a `NoQuorum` error once this node has had no leader for `REQUEST_TIMEOUT_MS` without a break. A queued write thus
+/// waits as long for a leader as a write that is already in flight.
 async fn leader_lost(service: &Services) -> KvError {
     let mut waited_ms = 0;
     while waited_ms < limits::REQUEST_TIMEOUT_MS {

@@ -1,4 +1,5 @@
-//! Identifies the sender of a request by its token, and otherwise by the key or the certificate of its connection.
+//! Identifies the sender of a request by its token. Without a token, the public key or TLS certificate of the connection
+//! identifies the sender.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,17 +19,18 @@ use crate::{ApiState, Shared};
 use aspen_access::looks_like_client_token;
 use aspen_store::memory::fair_queue::Flow;
 
-/// Headers that show that a proxy has forwarded a request. The Unix user who owns the client's socket is then the user who runs
-/// the proxy, and may not be the real sender.
+/// Headers that show that a proxy has forwarded a request. The Unix user at the other end of such a connection is the one who
+/// runs the proxy, and may not be the real sender.
 const PROXY_HEADERS: [&str; 4] = ["forwarded", "x-forwarded-for", "x-real-ip", "via"];
 
-/// The sender's token and connection, which identify it, and the options that the request's headers set, such as requiring a leader.
+/// What identifies a request's sender: its token and its connection. Also holds the options that the request's headers set, such
+/// as requiring a leader.
 #[derive(Clone)]
 pub(crate) struct Credentials {
     token: Option<Arc<[u8]>>,
     /// The cluster time at which the request arrived, or 0 if it has no token. A user token's expiry is checked against this
-    /// time, not the current time. Streams and lock waits check their token again whenever users change, and must not fail then
-    /// just because it has expired.
+    /// time, not the current time. Streams and lock waits check their token again whenever users change, and must not fail just
+    /// because the token has expired since they began.
     arrived_at_ms: u64,
     pub(crate) connection: Arc<Connection>,
     pub(crate) trace: Arc<Trace>,
@@ -128,7 +130,7 @@ pub(crate) struct Caller {
 pub(crate) enum Who {
     /// An anonymous sender who is admitted, because authentication is off and the connection needs no token.
     Anyone,
-    /// The bearer of the node's token.
+    /// A sender who presents the node's own token, which grants all permissions.
     Operator,
     User(User),
     Client(Arc<Client>),
@@ -170,8 +172,9 @@ impl Caller {
         self.user().is_some() || self.clients().next().is_some()
     }
 
-    /// Returns the up to two clients whose permissions limit this request: the client whose token it carries, and the client
-    /// whose `aspen connect` tunnel it came through. The request must be allowed for each.
+    /// Returns the client identities whose permissions limit this request. There are at most two: the client whose token the
+    /// request carries, and the client whose `aspen connect` tunnel it came through. Each of them must have permission for the
+    /// request.
     pub(crate) fn clients(&self) -> impl Iterator<Item = &Arc<Client>> {
         let own = if let Who::Client(client) = &self.who { Some(client) } else { None };
         own.into_iter().chain(&self.through)
@@ -211,8 +214,9 @@ impl Shared {
         Ok(Caller { who, through, auth_revision: mark.revision, credentials: credentials.clone() })
     }
 
-    /// Returns a future that completes once the request's token is revoked, if that is a node's or a client's token. Users'
-    /// tokens are not covered: streams check those themselves, whenever users or roles change.
+    /// Returns a future that completes once the request's token is revoked, if it is a node token or a client token. For a
+    /// user's token, or without a token, the future never completes. Streams check users' tokens themselves, whenever users or
+    /// roles change.
     pub(crate) fn revocation(&self, credentials: &Credentials) -> impl Future<Output = ()> + use<> {
         let access = self.api.access.clone();
         let mut conditions = self.conditions();

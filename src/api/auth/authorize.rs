@@ -1,8 +1,8 @@
 //! Enforces a route's [`Policy`] around its handler, for Aspen's own API and for etcd's.
 //!
 //! The leader may have acknowledged a revocation that this member has not applied yet. So the member asks the leader for the
-//! current permissions before it serves a user or a client. Requests with the node's token or from the machine's operators never
-//! wait for that, because the cluster cannot revoke their access.
+//! current permissions before it serves a user or a client. That wait is skipped for the node's own token, and for the machine's
+//! operators (root and the node's Unix user), because the cluster cannot revoke their access.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ const DIAGNOSIS_LEADER_WAIT_MS: u64 = 750;
 
 /// Time that a repair request, such as a forced election, waits for the current permissions from the leader. After that, this
 /// node uses its own copy. The time is long enough for a paused or restarted member to find the leader. A request with a body is
-/// authorized twice, so twice this time must fit in one attempt of a client.
+/// authorized twice, so twice this time must fit within a client's timeout for one attempt.
 const REPAIR_LEADER_WAIT_MS: u64 = 2_000;
 
 const _: () = assert!(2 * REPAIR_LEADER_WAIT_MS < aspen_model::limits::CLIENT_ATTEMPT_TIMEOUT_MS);
@@ -45,8 +45,8 @@ impl Shared {
         Ok(result)
     }
 
-    /// Identifies the sender of a request, and refuses it unless the policy allows it. If the policy requires that, the current
-    /// permissions are first fetched from the leader.
+    /// Identifies the sender of a request, and refuses it unless the policy allows it. For a login, a user or a client, the
+    /// current permissions are then fetched from the leader if `class` requires that, and the sender is checked again.
     pub(crate) async fn authorize(
         &self,
         Policy(audience, class): Policy,
@@ -59,13 +59,13 @@ impl Shared {
         self.caller_among(audience, sender).await
     }
 
-    /// Refuses a sender whose token, key or certificate gives it no access to this node.
+    /// Refuses a sender whose token, public key or certificate gives it no access to this node.
     pub(crate) fn ensure_admitted(&self, caller: &Caller) -> Result<(), AuthError> {
         let Who::Nobody(reason) = &caller.who else { return Ok(()) };
         let needs_identity = match caller.credentials().connection.channel {
             Channel::Plain | Channel::Tls(None) => self.api.access.needs_token(),
-            // Until the setting `auth_enabled` takes effect, a client certificate maps to no user. Admit its holder anyway, so
-            // that it can read the node's status.
+            // Until the setting `auth_enabled` takes effect, a client certificate maps to no user. Admit the certificate's
+            // holder anyway, so that the holder can read the node's status.
             Channel::Tls(Some(_)) => !matches!(reason, AuthError::NoUser),
             Channel::Unix | Channel::Tunnel { .. } => false,
         };

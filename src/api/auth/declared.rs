@@ -40,8 +40,8 @@ use crate::refusal::Refusal;
 /// Pause between two checks whether the settings, or the cluster's users and roles, have changed. A check reads only memory.
 const CHECK_INTERVAL_MS: u64 = 200;
 
-/// Pause between two polls of the other members' reports while this node's settings and the cluster's users are unchanged. Also
-/// the pause after a failed attempt to update the users.
+/// Pause between two polls of the other members' reports about their declared users. It applies while this node's settings and
+/// the cluster's users are unchanged. Also the pause after a failed attempt to update the users.
 const POLL_INTERVAL_MS: u64 = 2_000;
 
 /// Maximum number of changes to users and roles that one reconciliation round writes. It keeps rounds short, because reloaded
@@ -68,7 +68,7 @@ pub fn ensure_declared_users(api: ApiState, services: Services, data_dir: PathBu
 }
 
 /// Returns an error if a running member's settings declare `user`. Called before a user is deleted, because such a member would
-/// create it again at once.
+/// create the user again at once.
 pub(crate) async fn ensure_undeclared(api: &ApiState, user: &str) -> Result<(), Status> {
     let entry = findings::user_entry(user);
     for view in api.agents.overview().await {
@@ -223,8 +223,8 @@ impl Rounds {
     }
 }
 
-/// Whether an error means only that the node is joining, catching up, without a leader or stopping. `aspen doctor` need not
-/// report such an error.
+/// Whether `refusal` is a temporary state that `aspen doctor` need not report: the node is joining, catching up, without a
+/// leader, or stopping.
 fn awaits_cluster(refusal: &Refusal) -> bool {
     matches!(
         refusal,

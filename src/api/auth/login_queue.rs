@@ -16,12 +16,13 @@ use super::password::HASHINGS_MAX_COUNT;
 use crate::LOGINS_MAX_COUNT;
 use aspen_store::memory::fair_queue::{FairQueue, Flow, Permit};
 
-/// Longest time that a login waits for its turn, during which it keeps an unauthenticated connection open. At 100 ms for each
-/// hash, this is enough for a queue of 6,000 logins.
+/// Longest time that a login waits in the queue to have its password checked. It keeps an unauthenticated connection open
+/// meanwhile. At 100 ms per hash and two hashes at a time, this is enough for a queue of 6,000 logins.
 const LOGIN_WAIT_MS: u64 = 300_000;
 
-/// Interval at which a login from an unknown address checks whether any client has since authenticated from that address. If so,
-/// the login moves to the faster queue. The interval is long because thousands of logins may be waiting.
+/// Logins from addresses that have not authenticated recently wait in a slower queue. At this interval, each checks whether a
+/// client has since authenticated from its address, and if so leaves that queue. The interval is long because thousands of
+/// logins may be waiting.
 const KNOWN_CHECK_INTERVAL_MS: u64 = 500;
 
 const UNKNOWN_SOURCES: Flow = Flow(0);

@@ -32,8 +32,8 @@ const QUOTED_KEY_MAX_BYTES: usize = 200;
 /// change while it runs.
 const LEASE_CHECKS_MAX_COUNT: usize = 3;
 
-/// Listing leases requires permission to read their keys. This many leases are checked concurrently. The reads of one batch
-/// share one switch to another thread, and are too few to delay other reads much.
+/// Number of leases whose permissions are checked concurrently when leases are listed. The caller must be allowed to read each
+/// lease's keys. The reads of one batch share one switch to another thread, and are too few to delay other reads much.
 const LISTED_LEASES_BATCH_COUNT: usize = 32;
 
 impl Caller {
@@ -57,7 +57,7 @@ impl Caller {
     }
 
     /// Refuses a user who lacks the role root, and a caller who is `Who::Nobody`. Unlike `ensure_root`, it does not check the
-    /// permissions of clients.
+    /// permissions of client identities (`Caller::clients`).
     fn ensure_root_if_user(&self) -> Result<(), Refusal> {
         match &self.who {
             Who::User(user) if !AuthView::is_root(user) => {
@@ -102,8 +102,8 @@ impl Shared {
         if is_current { Ok(()) } else { Err(AuthError::Outdated.into()) }
     }
 
-    /// Checks after a read that the caller may still read the range. The permissions are looked up again only if users or
-    /// roles were changed.
+    /// Checks after a read that the caller may still read `range`. The permissions are looked up again only if users, roles or
+    /// clients have changed.
     pub(crate) fn ensure_may_still_read(&self, caller: &mut Caller, range: &KeyRange) -> Result<(), Refusal> {
         self.ensure_still(caller, |caller| self.ensure_may_read(caller, range))
     }
@@ -127,8 +127,8 @@ impl Shared {
         self.ensure_may(caller, range, Access::Read)
     }
 
-    /// Refuses a caller who may not make a request that concerns all keys, such as a compaction. A user needs the role root, as
-    /// in etcd, and a client needs `access` to all keys.
+    /// Checks that the caller may make a request that concerns all keys, such as a compaction. A user needs the role root, as in
+    /// etcd, and a client needs `access` to all keys.
     pub(super) fn ensure_all_keys(&self, caller: &Caller, access: Access) -> Result<(), Refusal> {
         caller.ensure_root_if_user()?;
         self.ensure_may(caller, &KeyRange::all(), access)
@@ -238,13 +238,13 @@ impl Shared {
         Ok(())
     }
 
-    /// Refuses a caller who lacks write access to any key of `lease`. The lease's keys are read from this node's state, which
-    /// may lag behind the leader.
+    /// Checks that the caller may write every key that is attached to `lease`. The lease's keys are read from this node's state,
+    /// which may lag behind the leader.
     pub(crate) async fn ensure_may_use_lease(&self, caller: &Caller, lease: i64) -> Result<(), Refusal> {
         self.ensure_lease(caller, lease, Access::Write).await
     }
 
-    /// Refuses a caller who may not read all keys of these leases.
+    /// Checks that the caller may read every key that is attached to one of `leases`.
     pub(crate) async fn ensure_may_list(&self, caller: &Caller, leases: &[i64]) -> Result<(), Refusal> {
         if self.ensure_may_read(caller, &KeyRange::all()).is_ok() {
             return Ok(());

@@ -1,5 +1,5 @@
-//! The policy of every route of Aspen's own API and of etcd's: who may call the route, and how up to date this member's copy of
-//! the permissions must be.
+//! Defines the access policy for every route, in both Aspen's own API and the etcd API. A policy says who may call the route,
+//! and whether this member must first ask the leader for the current permissions.
 //!
 //! # Invariants
 //! A route that is not listed is only for administrators, whose permissions the leader must confirm. So a new route is never
@@ -22,7 +22,8 @@ pub(crate) struct Policy(pub(super) Audience, pub(super) Class);
 pub(crate) enum Audience {
     /// Anyone may call the route, because it is a login, whose body has the credentials.
     Login,
-    /// Every sender that passes the node's admission check. On a node without a token, that includes senders who have not logged in.
+    /// Every sender with a valid token, public key or certificate. On a node without a token of its own, and over the Unix
+    /// socket, also senders who have not logged in.
     Admitted,
     /// Every authenticated user and client. While authentication is off, also anonymous senders that the node admits.
     Users,
@@ -30,24 +31,27 @@ pub(crate) enum Audience {
     Accounts,
     /// Like [`Self::Users`], but a user needs the role root, and a client needs the given `Access` to all keys.
     AllKeys(Access),
-    /// [`Self::Users`], but users and clients need the role root.
+    /// Like [`Self::Users`], but users and clients need the role root.
     Root,
     /// Senders in [`Self::Users`] or in [`Self::Operators`]. Operators are included because they need these routes to take a backup.
     UsersOrOperators,
-    /// Senders in [`Self::Root`], and also senders in [`Self::Operators`] who may read all keys. The latter are those who can
-    /// write a backup chain (a continuous backup), which requires reading all keys.
+    /// Senders in [`Self::Root`], and also senders in [`Self::Operators`] who may read all keys. Such operators can write a
+    /// backup chain (a continuous backup), which requires reading all keys.
     RootOrChainWriters,
-    /// The bearer of the node's token, and users and clients with the role root. While authentication is off, a node without a
-    /// token also accepts its machine's operators: root, and the Unix user who runs the node.
+    /// A sender with the node's own token, and users and clients with the role root. While authentication is off, a node without
+    /// a token also accepts its machine's operators: the Unix user root, and the Unix user who runs the node.
     Administrators,
-    /// Like [`Self::Administrators`], but root and the Unix user who runs the node are accepted even while authentication is on.
+    /// Like [`Self::Administrators`], but a node without a token accepts its machine's operators even while authentication is
+    /// on. These are the Unix user root, and the Unix user who runs the node.
     Operators,
 }
 
 impl Audience {
-    /// Whether this audience's routes need more privilege than reading and writing keys. On a node with a token, an anonymous
-    /// sender on the Unix socket may use keys, but needs credentials for these routes. A client certificate suffices, as in
-    /// etcd. Returns false for `Administrators` and `Operators`, which have a stricter check of their own.
+    /// Whether this audience's routes need more privilege than reading and writing keys. Returns false for `Administrators` and
+    /// `Operators`, which have a stricter check of their own.
+    ///
+    /// On a node with a token, an anonymous sender on the Unix socket may read and write keys, but needs credentials for these
+    /// routes. A sender with a client certificate needs no further credentials, as in etcd.
     pub(super) fn exceeds_keys(self) -> bool {
         matches!(self, Self::Accounts | Self::AllKeys(Access::Write) | Self::Root | Self::RootOrChainWriters)
     }
@@ -73,8 +77,8 @@ pub(super) enum Class {
 }
 
 impl Policy {
-    /// Allows every sender that the node admits. The middleware checks that before every handler, so this policy adds no check
-    /// of its own.
+    /// The policy that allows every sender who may access this node at all (`Audience::Admitted`). The middleware checks that
+    /// before every handler, so this policy adds no check of its own.
     pub(crate) const ADMISSION: Self = Self(Audience::Admitted, Class::Local);
 
     /// The policy for administrative changes through Aspen's own API: only administrators and operators, with permissions
@@ -102,7 +106,8 @@ impl Policy {
             "/read" | "/write" | "/leases" => Self::KEYS,
             "/leases/{id}" | "/leases/{id}/renew" => Self(Users, Change),
             "/history" | "/du" => Self(Users, Read),
-            // Operators may call these routes too: they reveal no keys, and every reply shows the revision anyway.
+            // The machine's operators (root and the node's Unix user) may call these routes without logging in. The routes
+            // reveal no keys, and every reply shows the revision anyway.
             "/revision" | "/revision-times" if is_get => Self(UsersOrOperators, Read),
             "/watch" | "/top" => Self(Users, Diagnosis),
             "/readable-prefixes" if is_get => Self(Users, Diagnosis),

@@ -43,7 +43,7 @@ pub(crate) fn user_of(view: &AuthView, token: &[u8], arrived_at_ms: u64) -> Resu
     // A token is also refused if its time of issue is too far in the future. Otherwise a token from a clock that is far ahead
     // would stay valid until that date.
     let lives = arrived_at_ms.abs_diff(issued_at_ms) < TOKEN_TTL_MS;
-    // `blake3::Hash` compares in constant time.
+    // Comparing the MACs as `blake3::Hash` values takes constant time.
     Ok((lives && mac_of(&key, issued_at_ms, &user) == blake3::Hash::from(mac)).then_some(user))
 }
 

@@ -2,7 +2,8 @@
 //!
 //! # Invariants
 //! - These calls take no memory from the input account, the shared budget that the bodies of other requests wait for.
-//! - Each connection has its own slots for these calls, so a flood of them on other connections cannot get a client refused.
+//! - Each connection has its own concurrency slots for these calls. So a flood of calls on other connections cannot cause its
+//!   calls to be refused.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,8 +47,8 @@ pub(super) async fn grpc(
         let (slot, framed) = receive(&etcd, method.kind, &sender, request).await?;
         let message = unframe(&etcd, framed, ANONYMOUS_MAX_BYTES).await?;
         let caller = etcd.caller(&sender)?;
-        // A health check from an admitted sender marks the connection as authenticated. That lets a load balancer keep its
-        // connection although it sends only health checks.
+        // If the sender of a health check may access this node, mark the connection as authenticated. That lets a load balancer
+        // keep its connection although it sends only health checks.
         if method.kind == Kind::Probes && etcd.ensure_admitted(&caller).is_ok() {
             sender.connection.note_authenticated();
         }

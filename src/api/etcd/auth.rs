@@ -174,7 +174,8 @@ pub(super) async fn grant_permission(
     let is_empty = request.perm.as_ref().is_some_and(|permission| permission.range().is_empty());
     match etcd.change(&caller, Change::GrantPermission(request)).await {
         Ok(revision) => Ok(AuthRoleGrantPermissionResponse { header: etcd.header(revision)? }),
-        // The permission's key range is empty, such as from `b` to `a`. Return etcd's exact error text, because clients compare it.
+        // The write was refused because the permission's key range is empty, such as from `b` to `a`. Return etcd's exact error
+        // text, because clients compare it.
         Err(Refusal::Kv(KvError::BadRequest { .. })) if is_empty => {
             Err(Status::invalid_argument("etcdserver: invalid auth management").into())
         }

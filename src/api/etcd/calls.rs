@@ -1,7 +1,9 @@
-//! Calls a method with an encoded request, once the memory to decode the request is reserved. gRPC and the JSON gateway both use this.
+//! Passes a protobuf-encoded request to the handler of an etcd method, after reserving the memory to decode it. gRPC and the
+//! JSON gateway both use this.
 //!
 //! # Invariants
-//! - A call reserves memory for its list elements before they are decoded, and holds it until its reply is sent.
+//! - A call reserves memory for the elements of its lists, such as a transaction's operations, before they are decoded. It holds
+//!   that memory until its reply is sent.
 //! - A message with more than [`IN_TASK_MAX_FIELDS`] fields is never handled on a thread that runs async tasks.
 
 use std::sync::Arc;
@@ -41,9 +43,10 @@ pub(super) async fn call(
         .await?
 }
 
-/// Reserves memory for the request's `elements` list elements, and runs the unary method. If the cluster is not bootstrapped
-/// yet, retries for up to `LEADER_WAIT_MS`. Scripts for etcd send their first request right after starting the server, because
-/// etcd holds requests until it has a cluster.
+/// Runs a unary method, after reserving memory to decode the request's lists, which have `elements` elements in total.
+///
+/// If the cluster is not bootstrapped yet, retries for up to `LEADER_WAIT_MS`. Scripts for etcd send their first request right
+/// after starting the server, because etcd holds requests until it has a cluster.
 async fn call_counted(
     etcd: &Etcd,
     method: &Method,

@@ -1,4 +1,5 @@
-//! etcd's Cluster service, which lists, promotes and removes members. New members join by ticket instead.
+//! Handlers of etcd's Cluster service, which lists, promotes and removes members. `MemberAdd` is not supported: a new node joins
+//! with a ticket, or by being listed in the members' settings.
 
 use std::time::Duration;
 
@@ -15,8 +16,8 @@ use super::{Caller, Etcd};
 use crate::refusal::Refusal;
 use crate::server::connection::Channel;
 
-/// Maximum age of a member's cached report, which has its client URLs. `MemberList` fetches older reports again. A member takes
-/// longer than this to restart with other URLs, so a younger report is still correct.
+/// Maximum age of a member's cached status report, from which `MemberList` takes that member's client URLs. An older report is
+/// fetched again. A member takes longer than this to restart with other URLs, so a younger report is still correct.
 const CLIENT_URLS_MAX_AGE_MS: u64 = 250;
 
 impl Etcd {
@@ -63,9 +64,9 @@ impl Etcd {
                     || !(is_out_of_reach(member) || shares_loopback(member, &status.members))
             }
         };
-        // If no voter has a URL that leads to that voter, list a URL for one voter anyway. etcd's Go client skips learners, and
-        // would otherwise have no endpoint left. Prefer the leader: that URL cannot make a dead leader look healthy, because
-        // this node's health checks then fail too.
+        // If the check above leaves no voter with a client URL, list a URL for one voter anyway, although it may lead to another
+        // member. etcd's Go client skips learners, and would otherwise have no endpoint left. Prefer the leader: that URL cannot
+        // make a dead leader look healthy, because this node's health checks then fail too.
         let voters = || status.members.iter().filter(|member| member.role != Role::Learner);
         let stand_in = voters().max_by_key(|voter| voter.role == Role::Leader).map(|voter| voter.node_id);
         let stand_in = stand_in.filter(|_| !voters().any(has_own_url));

@@ -135,8 +135,8 @@ impl Observer {
             match news? {
                 Notification::Changes { events, up_to, .. } => {
                     let revision = |event: &Event| event.kv.as_ref().map(|kv| kv.mod_revision);
-                    // Apply all events of a revision before reporting the leader. A candidate that is deleted in the same
-                    // revision as the leader never leads.
+                    // Apply all events of a revision before reporting the leader. Otherwise a candidate that is deleted in the
+                    // same revision as the leader could be reported as the next leader.
                     for events in events.chunk_by(|left, right| revision(left) == revision(right)) {
                         self.apply(events);
                         self.note(up_to)?;

@@ -1,4 +1,4 @@
-//! The framing of gRPC messages: a flag for compression, the length, and the message.
+//! Adds and removes the framing of gRPC messages. Each message is preceded by a compression flag and its length.
 
 use bytes::{Buf, Bytes};
 use futures::FutureExt;
@@ -11,7 +11,7 @@ use tonic::codec::{BufferSettings, CompressionEncoding, DecodeBuf, Decoder};
 use super::Etcd;
 use crate::refusal::Refusal;
 
-/// Bytes by which a client's message may exceed the size limit of a write, as in etcd.
+/// Bytes by which a client's gRPC message may exceed the request size limit, `request_max_bytes`. etcd allows the same margin.
 const MESSAGE_OVERHEAD_BYTES: usize = 512 * 1024;
 
 /// Bytes before a message: a flag for compression, and the length.

@@ -1,4 +1,4 @@
-//! Two fuzz targets of `fuzz/`, which check the decoders of etcd's requests.
+//! The bodies of two fuzz targets in `fuzz/`. One tests the JSON decoder for etcd requests, and the other the protobuf decoder.
 
 use std::sync::LazyLock;
 

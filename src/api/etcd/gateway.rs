@@ -28,9 +28,9 @@ use crate::admission::sending::Streamed;
 use crate::middleware::Kind;
 use crate::refusal::{GatewayCode, Refusal, error_form, http_code, refused_as_json};
 
-/// Time that a stream waits for its first message or error before it sends HTTP status 200 anyway. It is long enough that the
-/// error for a missing leader can still set the status. It is short enough that an idle stream does not reach the HTTP request
-/// timeout.
+/// Time that a streaming call of the JSON gateway waits for its first response or error, before it sends HTTP status 200 anyway.
+/// It is long enough that the error for a missing leader can still set the status. It is short enough that an idle stream does
+/// not reach the HTTP request timeout.
 const FIRST_MESSAGE_WAIT_MS: u64 = limits::REQUEST_TIMEOUT_MS + 1_000;
 
 /// Estimated factor by which a transaction's response grows from protobuf to JSON. Used to decide whether to encode it on a
@@ -99,7 +99,8 @@ pub(super) async fn answer(
             // The HTTP body contains all requests of the stream. Its reserved memory, `held`, is released after the last request.
             let requests =
                 stream::unfold((messages, method.clone(), held), |(mut messages, method, held)| async move {
-                    // Yield to other tasks now and then, because a body can have millions of messages that need no response.
+                    // Yield to other tasks now and then. A body can hold millions of messages that need no response, so the
+                    // stream might otherwise never pause.
                     tokio::task::coop::consume_budget().await;
                     Some((calls::check_stream_message(&method, messages.next()?), (messages, method, held)))
                 });

@@ -68,7 +68,7 @@ pub(super) async fn unary(
         Err(refusal) => return refused(method.refusal(refusal)),
     };
     let mut response = Response::new(body);
-    // The response reuses the memory of the request's headers.
+    // Reuse the request's header map for the response, to save an allocation.
     std::mem::swap(response.headers_mut(), request.headers_mut());
     response.headers_mut().clear();
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));

@@ -23,8 +23,8 @@ pub(super) fn write_key_value(kv: &KeyValue, text: &mut Vec<u8>) {
     end_key_value(kv, text);
 }
 
-/// Finishes the JSON of a `KeyValue` after its key or value was written. Closes that string, appends the revisions, the version
-/// and the lease unless they are 0, and closes the object.
+/// Finishes a `KeyValue`'s JSON in `text`, which must end inside the string of the key or the value. Closes that string, appends
+/// the revisions, the version and the lease unless they are 0, and closes the object.
 pub(super) fn end_key_value(kv: &KeyValue, text: &mut Vec<u8>) {
     let KeyValue { create_revision, mod_revision, version, lease, .. } = *kv;
     let numbers = [

@@ -37,14 +37,14 @@ const OWN_RENEWALS_MAX_COUNT: usize = 4;
 const RENEWAL_BYTES: usize = 2 * 1024;
 
 impl Etcd {
-    /// The IDs of all leases. As in etcd, the sender must be allowed to read all keys that are attached to them.
+    /// Returns the IDs of all leases. As in etcd, it fails unless the sender may read all keys that are attached to those leases.
     pub(crate) async fn list_leases(&self, sender: &Credentials) -> Result<Vec<i64>, Refusal> {
         let leases = self.service()?.leases.list().await?;
         self.ensure_may_list(&self.caller(sender)?, &leases).await?;
         Ok(leases)
     }
 
-    /// Revokes a lease, with all of its keys.
+    /// Revokes a lease, and waits until all of its keys are deleted.
     pub(crate) async fn revoke(
         &self,
         caller: &Caller,

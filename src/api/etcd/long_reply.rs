@@ -1,7 +1,8 @@
 //! Sends a long response while its keys are still being read, so that a larger response takes more time but not more memory.
 //!
-//! The response is split into parts. Each part is either bytes that are already encoded, or the keys of one operation, which are
-//! yet to be read. A protobuf message begins with its length, so a first pass measures the keys. JSON needs only one pass.
+//! The response is split into parts. A part either holds encoded bytes, or stands for one operation's key-value pairs, which are
+//! read only when the part is sent. A gRPC message begins with its length, so the pairs are read twice: first to measure them,
+//! then to send them. JSON needs only one pass.
 //!
 //! # Invariants
 //! A reply that fails half way never looks complete: gRPC ends with an error status, and JSON with a broken connection.
@@ -33,8 +34,8 @@ const MESSAGE_MAX_BYTES: usize = i32::MAX as usize;
 /// are cheaper to measure than to cache.
 const KEPT_MAX_BYTES: usize = 8 * 1024 * 1024;
 
-/// If the last chunk of an operation's keys is at most this long, it is merged with the encoded bytes around it. The operation's
-/// memory reservation covers such a short chunk, so it needs none of its own.
+/// If the last encoded chunk of an operation's key-value pairs is at most this long, it is merged with the encoded bytes around
+/// it. The operation's memory reservation covers such a short chunk, so it needs none of its own.
 const JOINED_MAX_BYTES: usize = 256;
 
 /// Estimated bytes of JSON per key, besides the base64 of the key and value: field names, revisions, version and lease. Used
@@ -58,7 +59,7 @@ enum Part {
     Known(Vec<u8>),
     Bytes(Bytes),
     Protobuf(Keys, Field),
-    /// Keys to write as JSON. The `bool` says whether the first key has been written already.
+    /// Key-value pairs that are still to be read and written as JSON. The `bool` says whether the first pair has been written already.
     Json(Keys, Field, bool),
 }
 
@@ -69,8 +70,8 @@ struct Encoded {
     bytes: usize,
 }
 
-/// The keys that are still missing from each operation's response, by the operation's index. `next` is the index of the next
-/// operation to encode.
+/// The key-value pairs that still have to be added to each operation's response, indexed by the operation's position in the
+/// request. `next` is the index of the next operation to encode.
 struct Missing<T> {
     by_operation: BTreeMap<usize, T>,
     next: usize,
@@ -207,9 +208,9 @@ impl Part {
     }
 }
 
-/// Reads through an operation's keys to find their encoded length, and sets `more` and `count` in `response`. Returns the length
-/// with the parts to send. The first chunks are cached in those parts while `kept_bytes_left` lasts, and the rest is read again
-/// when it is sent.
+/// Reads through an operation's key-value pairs to find their encoded length, and sets `more` and `count` in `response`. Returns
+/// that length and the parts to send. The first chunks are cached in those parts until the byte budget `kept_bytes_left` is used
+/// up. The rest is read again when it is sent.
 async fn measure(
     mut keys: Keys,
     response: &mut Response,

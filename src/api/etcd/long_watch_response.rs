@@ -34,8 +34,8 @@ const VALUE_FIELD: u32 = 5;
 /// the whole line.
 const ALWAYS_WHOLE_LINE_MAX_BYTES: usize = 512 * 1024;
 
-/// The node tries to send a JSON line up to this length as one HTTP chunk, even if the line exceeds the capacity of the `spare`
-/// memory pool. The length fits one event with the largest allowed value.
+/// A JSON line up to this length may be buffered whole and sent as one HTTP chunk, even if it is larger than `spare`, the memory
+/// pool for such buffers. This is enough for one event with the largest allowed value.
 const ONE_EVENT_LINE_MAX_BYTES: usize = 3 * 1024 * 1024;
 
 /// How long a JSON line above `ALWAYS_WHOLE_LINE_MAX_BYTES` waits for the memory to buffer it as one HTTP chunk. After that it
@@ -78,8 +78,8 @@ impl LongResponse {
     pub(crate) fn into_protobuf(self) -> Messages<Bytes> {
         let layout =
             Layout { opening: self.head.encode_to_vec(), separator: "", closing: "", event: protobuf };
-        // If the history is compacted at this very revision, the events lose their previous values. The message can then become
-        // shorter than the length prefix that was already sent. End the stream with an error in that case.
+        // A compaction at the revision of these events removes their previous values. If that happens while they are sent, the
+        // message can become shorter than the length prefix that was already sent. End the stream with an error in that case.
         let changed =
             || Status::unavailable("the revision was compacted while it was sent: resume the watch").into();
         let events =
@@ -93,8 +93,8 @@ impl LongResponse {
         rope::encode(layout, events.boxed())
     }
 
-    /// Encodes the response as one line for the JSON gateway. The line is a single chunk if `spare` has the memory for it, and
-    /// otherwise several.
+    /// Encodes the response as one line for the JSON gateway. The line is sent as a single HTTP chunk if the memory pool `spare`
+    /// can supply a buffer for all of it, and otherwise in several chunks.
     pub(crate) fn into_json_line(self, spare: FairQueue) -> Messages<Bytes> {
         let max_bytes = self.size.bytes / 3 * 4 + (self.size.count + 1) * EVENT_JSON_OVERHEAD_BYTES;
         let mut chunks = rope::encode(json_layout(&self.head), self.events);

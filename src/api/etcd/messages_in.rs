@@ -1,8 +1,8 @@
 //! Splits the request body of a gRPC stream into its messages.
 //!
 //! A separate task reads each stream ahead of its handler, queues the messages, and charges them to the node's memory budget.
-//! The task is needed because a handler is not polled while its client reads no responses. Further requests would then pile up
-//! in h2's buffers, which no memory budget covers.
+//! The task is needed because a handler is not polled while its client reads no responses. Without the task, further requests
+//! would pile up in h2's buffers, which no memory budget covers.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -31,7 +31,7 @@ const RENEWAL_MIN_BYTES: usize = 8;
 const WAITING_OVERHEAD_BYTES: usize = 640;
 
 /// Memory for queued request messages that is private to each stream, and covered by the stream's fixed reservation. A watch's
-/// requests fit in it, so other calls cannot end a watch stream by using up the shared memory.
+/// requests fit in it, so a watch stream does not fail when other calls have used up the shared memory.
 const OWN_MAX_BYTES: usize = 3 * 1024;
 
 /// Time allowed for the rest of a stream message to arrive after its prefix. The longest message takes 17 s at 1 Mbit/s.
@@ -41,7 +41,7 @@ struct Reader {
     body: Body,
     /// Bytes that were read from the body, but not yet returned as a message.
     rest: Bytes,
-    /// The part of `OWN_MAX_BYTES` that is in use.
+    /// How many bytes of this stream's private memory, `OWN_MAX_BYTES`, its queued messages use.
     own_bytes: Arc<AtomicUsize>,
 }
 

@@ -1,6 +1,6 @@
-//! The type of an etcd method, and the functions that call one.
+//! Defines `Method`, which holds the handler of one etcd RPC, and the functions that run such a handler.
 //!
-//! Each method is written for typed messages, but is stored as a function from encoded requests to encoded responses. The code
+//! Each handler is written for typed messages, but is stored as a function from encoded requests to encoded responses. The code
 //! for gRPC and for the JSON gateway is therefore compiled once, and not once for each method.
 
 use aspen_model::{ReplyShare, response_op};
@@ -49,7 +49,7 @@ pub(super) type Streaming = Call<Messages<Bytes>, Messages<Outgoing>>;
 /// The response of a unary method.
 pub(super) enum Answered {
     Whole(Framed, ReplyShare),
-    /// A response that is sent as one message, but whose keys are still to be read while it is sent.
+    /// A long response that is sent as one message. Its key-value pairs are read from the store while it is sent.
     Long(Box<Answer>),
     /// A response that is sent as several messages, each with a chunk of the keys. Used by `RangeStream`.
     Chunked(Box<Answer>),
@@ -73,8 +73,9 @@ pub(super) enum Handler {
 }
 
 impl Method {
-    /// Adapts an out-of-memory refusal to this method. If the method may write, the code becomes `RESOURCE_EXHAUSTED`, because
-    /// `UNAVAILABLE` would not tell the client that nothing was written.
+    /// Chooses the gRPC code for a request that was refused for lack of memory. If this method may write, the code becomes
+    /// `RESOURCE_EXHAUSTED`, because `UNAVAILABLE` would not tell the client that nothing was written. Other refusals are
+    /// returned unchanged.
     pub(super) fn refusal(&self, refusal: Refusal) -> Refusal {
         let may_write = matches!(self.handler, Handler::Unary(_)) && !READS.contains(&self.request.as_str());
         if may_write { refusal.of_write() } else { refusal }

@@ -24,9 +24,9 @@ use crate::metrics::grpc::MethodMetrics;
 use crate::middleware::Kind;
 use crate::refusal::Refusal;
 
-/// Responses of methods added with `Methods::unary` need no memory reservation up to this length. A longer response is refused
-/// if its reservation fails, after the handler has run. That is safe because only reads, such as listing all leases, have such
-/// long responses.
+/// A response of a method added with `Methods::unary` needs no memory reservation up to this length. For a longer one, memory is
+/// reserved after the handler has run, and the call fails if there is none. That is safe because only reads, such as listing all
+/// leases, have such long responses.
 const UNCHARGED_MAX_BYTES: usize = 16 * 1024;
 
 /// A protobuf message type that can be the request or response of an etcd method, over gRPC and the JSON gateway.
@@ -52,7 +52,8 @@ impl Route {
         self.method.kind
     }
 
-    /// Adapts an out-of-memory refusal to this route's method. If the method may write, the code becomes `RESOURCE_EXHAUSTED`.
+    /// Chooses the gRPC code for a request that was refused for lack of memory: `RESOURCE_EXHAUSTED` if this route's method may
+    /// write. Other refusals are returned unchanged.
     pub(crate) fn refusal(&self, refusal: Refusal) -> Refusal {
         self.method.refusal(refusal)
     }
@@ -131,7 +132,7 @@ impl Methods {
         self.add(name, paths, method::<Q, A>(kind, Handler::Unary(Box::new(call))))
     }
 
-    /// Adds a method that reads or writes keys. Its response, of the type `A`, may have any size.
+    /// Adds a unary method whose response contains keys, and so may have any size. `A` is the response's protobuf type.
     pub(super) fn keys<Q: EtcdMessage, A: EtcdMessage, R, T: Into<Answered>>(
         self,
         name: &str,

@@ -57,8 +57,8 @@ pub(super) async fn snapshot(
     Ok(blobs.boxed())
 }
 
-/// Logs how authentication would differ in an etcd that is restored from this node's snapshot. This goes to the log and not into
-/// the response, because `etcdctl` prints a server's errors but no warnings.
+/// Logs how authentication would differ in an etcd that is restored from this node's snapshot. The warnings go to the log and
+/// not to the client, because `etcdctl` prints a server's errors but no warnings.
 fn log_differences(etcd: &Etcd) -> Result<(), Refusal> {
     let reader = etcd.service()?.replica.reader();
     let access = &etcd.api.access;

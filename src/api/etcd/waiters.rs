@@ -146,7 +146,7 @@ impl Etcd {
         // taken the key over.
         let is_ours = Compare::new(key.clone(), CompareResult::Equal, TargetUnion::ModRevision(written));
         // A key that existed before this put may already hold the lock, so it must not be cleaned up yet. `queue` enables the
-        // cleanup once it finds another key ahead of it.
+        // cleanup once it sees that an older key holds the lock.
         let is_due = entered.prev_kv.is_none();
         let cleanup = KeyCleanup { etcd: self, leave: delete_if(is_ours), is_due, charge };
         Ok((QueueEntry { key, created }, cleanup))
@@ -181,7 +181,8 @@ impl Etcd {
         Ok(self.write(caller, leave).await?.revision)
     }
 
-    /// Reads the oldest key under `name`, whose client holds the lock or leads, and returns it with the revision of the read.
+    /// Reads the oldest key in the queue of the lock or election `name`. That key belongs to the lock's holder or the election's
+    /// leader. Returns the key, if there is one, and the revision of the read.
     pub(super) async fn first(
         &self,
         caller: &Caller,

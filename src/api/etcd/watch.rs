@@ -46,8 +46,8 @@ const WATCH_BYTES: usize = 896;
 /// The longest response that gRPC can carry. A watch whose unfragmented response would be longer is cancelled.
 const RESPONSE_MAX_BYTES: usize = i32::MAX as usize;
 
-/// Time that a new watch waits to learn the leader's revision, which takes one round trip. The leader is asked only if the watch
-/// starts later than the next revision that this node will apply.
+/// Maximum time that creating a watch waits for the leader to report its current revision, which takes one round trip. The
+/// leader is asked only if the watch starts later than the next revision that this node will apply.
 const CATCH_UP_WAIT_MS: u64 = 1_000;
 
 /// After a stream has failed to get the leader's revision for a new watch, it does not ask again for this long. Clients resume
@@ -66,8 +66,8 @@ struct Session {
     idle_counts: BTreeMap<i64, u32>,
     next_id: i64,
     ready: VecDeque<Outgoing>,
-    /// A large revision that is being sent in fragments: the response to copy for each fragment, without events, and the events
-    /// still to send. The next fragments are built once `ready` is empty.
+    /// The large revision that is being sent in fragments, if any. Holds a response without events, which each fragment copies,
+    /// and the events still to send. The next fragments are built once `ready` is empty.
     fragmented: Option<(WatchResponse, Chunks)>,
     catch_up_failed_at: Option<Instant>,
     checks: Interval,
@@ -176,8 +176,8 @@ impl Session {
         let charge = self.etcd.open.charge(&self.caller.credentials().connection, Priority::Stream, bytes)?;
         let watch_id = if create.watch_id == 0 { self.unused_id() } else { create.watch_id };
         let from = (create.start_revision > 0).then(|| Revision::from(create.start_revision));
-        // This node may have passed on a leader's reply whose revision it has not applied yet. A client has then seen that
-        // revision, so a watch without a start revision must begin after it.
+        // This node may have forwarded a reply from the leader to a client before applying that reply's revision itself. The
+        // client has then seen that revision, so a watch without a start revision must begin after it.
         let from = from.or(self.etcd.service()?.leader_reads.returned_but_unapplied().map(Revision::next));
         let reached = self.revision_reached_by_client(from).await?;
         let filters = |kind: FilterType| create.filters.contains(&kind.into());
@@ -231,9 +231,11 @@ impl Session {
         }
     }
 
-    /// Returns the newest revision that a client can have seen, given that it starts a watch at `from`. That is normally `from -
-    /// 1`, or 0 without `from`. If this node has not reached that revision, it asks the leader and caps the result at the
-    /// leader's revision. If the leader does not answer, the result is `from - 1`.
+    /// Returns the newest revision that a client can have seen, given that it starts a watch at `from`. That is normally the
+    /// revision before `from`, or 0 without `from`.
+    ///
+    /// If this node has not reached that revision, it asks the leader and caps the result at the leader's revision. If the
+    /// leader does not answer, the result is not capped.
     async fn revision_reached_by_client(&mut self, from: Option<Revision>) -> Result<Revision, Refusal> {
         let service = self.etcd.service()?;
         let before = Revision(from.map_or(0, |from| from.0 - 1));

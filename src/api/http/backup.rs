@@ -51,9 +51,10 @@ pub(crate) struct Query {
     max_format: Option<u32>,
 }
 
-/// Chooses a backup's format version: the newest one up to `max_format`, but at least `format`. Unless `format` itself asks for
-/// it, a format above `PLAIN_VERSION` is chosen only from cluster version 5 on. Before that, a member could be downgraded to a
-/// release that cannot read it.
+/// Chooses a backup's format version: the newest one up to `max_format`, but at least `format`.
+///
+/// Before cluster version 5, `max_format` cannot raise the result above `PLAIN_VERSION`, because a member could still be
+/// downgraded to a release that cannot read newer formats.
 fn choose_format(shared: &Shared, format: u32, max_format: Option<u32>) -> Result<u32, ApiError> {
     if !(1..=VERSION).contains(&format) {
         return Err(ApiError::OutOfBounds { name: "format", given: format.into(), max: VERSION.into() });
@@ -173,8 +174,8 @@ pub(crate) async fn progress(
 ) -> Json<ChainProgressForm> {
     if let Some(service) = &shared.api.service {
         let now_ms = service.past.now_ms().await.unwrap_or_else(|_| shared.api.access.now_ms());
-        // A `behind_ms` of `u32::MAX` means that nothing can be restored from the backup. Using `now_ms` instead makes the
-        // restorable time 0.
+        // The restorable time is `now_ms` minus `behind_ms`. A reported `behind_ms` of `u32::MAX` means that nothing can be
+        // restored from the backup. Replace it with `now_ms`, so that the restorable time is 0.
         let behind_ms = if body.value.behind_ms == u32::MAX { now_ms } else { body.value.behind_ms.into() };
         service.replica.chain.note(now_ms, behind_ms);
         shared.api.agents.share_chain_progress().await;
@@ -204,8 +205,8 @@ pub(crate) async fn restore(
     shared.large_calls.run(run_step(shared.clone(), audit, body)).await?
 }
 
-/// Counts the list elements in the base64-encoded protobuf of a catalog or mirror step, so that memory can be reserved to decode
-/// them. Fails if there are too many.
+/// Counts the list elements in a restore request's base64-encoded protobuf, so that memory can be reserved to decode them. Only
+/// the `catalog` and `mirror` fields are counted. Fails if there are too many elements.
 fn count_elements(form: &RestoreForm) -> Result<usize, KvError> {
     let catalog = form.catalog.iter().map(|catalog| (BackupCatalog::full_name(), &catalog.part));
     let mirror = form.mirror.iter().map(|mirror| (RestoreMirror::full_name(), &mirror.changes));
@@ -241,8 +242,8 @@ async fn run_step(
         Some(Step::RaiseRevision(_)) => Some(("restore raise-revision", String::new())),
         Some(Step::Catalog(_) | Step::Chunk(_) | Step::Mirror(_)) | None => None,
     };
-    // Mark a chunk in the backup format of release 0.1.0 as needing cluster version 2. Members of version 1 cannot apply such
-    // rows, so the chunk must not enter their log.
+    // If the chunk's rows are in the backup format of release 0.1.0, mark the request as needing cluster version 2. Members that
+    // support only version 1 cannot apply such rows, so the chunk must not enter their log.
     let follows_version_2 = matches!(&step.step, Some(Step::Chunk(chunk)) if is_old_chunk(&chunk.rows));
     let written = shared.api.kv.write(Request { follows_version_2, ..Request::new(step) });
     let WriteReply { reply, .. } = match described {

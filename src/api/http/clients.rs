@@ -18,7 +18,8 @@ use crate::auth::audit::{Audit, describe};
 use crate::error::ApiError;
 use aspen_access::generate_client_token;
 
-/// Default time for which a new client's ticket is valid. It is long enough to carry the ticket to another machine.
+/// Default lifetime of the ticket with which a new client registers its public key. It is long enough to carry the ticket to
+/// another machine.
 const TICKET_TTL_DEFAULT_S: u64 = 60 * 60;
 
 pub(crate) async fn add(

@@ -1,4 +1,4 @@
-//! Forms the cluster and changes its members.
+//! The HTTP handlers that bootstrap the cluster, change its members and report on it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -80,12 +80,12 @@ pub(crate) async fn activity(State(shared): State<Arc<Shared>>) -> impl IntoResp
     Json(shared.api.load.activity())
 }
 
-/// The node's metrics.
+/// Serves the node's metrics in Prometheus's text format.
 pub(crate) async fn metrics(State(shared): State<Arc<Shared>>) -> impl IntoResponse {
     ([(header::CONTENT_TYPE, METRICS_CONTENT_TYPE)], (shared.api.render_metrics)())
 }
 
-/// The metrics of the transport and of its iroh endpoint.
+/// Serves the metrics of the transport and of its iroh endpoint, in OpenMetrics format.
 pub(crate) async fn iroh_metrics(State(shared): State<Arc<Shared>>) -> impl IntoResponse {
     ([(header::CONTENT_TYPE, OPEN_METRICS_CONTENT_TYPE)], open_metrics(&(shared.api.render_iroh_metrics)()))
 }

@@ -43,8 +43,8 @@ async fn run_write(
     let encoding = form.encoding;
     let write = |etcd: Etcd, caller: Caller, mut request: Request| async move {
         etcd.ensure_allowed(&caller, &request).await?;
-        // Remove the session from the request if the client may not write. A session only makes retried writes take effect once,
-        // and read-only clients must not evict the sessions of writers.
+        // Remove the session from the request if the client may not write. A session only ensures that a retried write takes
+        // effect once, so such a client needs none. Storing its session could evict the session of a writer.
         request.session.take_if(|_| etcd.ensure_writer(&caller).is_err());
         let is_read =
             request.session.is_none() && matches!(&request.op, Some(Op::Txn(txn)) if txn.only_reads());
@@ -57,8 +57,8 @@ async fn run_write(
             Err(KvError::Compacted { .. }) if is_compaction => Box::pin(already_compacted(&etcd)).await?,
             written => written?,
         };
-        // Permissions may have changed since they were checked. For a write, that is detected when its log entry is applied. A
-        // read-only transaction may bypass the log, so check it here.
+        // Permissions may have changed since they were checked. A write detects such a change when its log entry is applied. A
+        // read-only transaction may bypass the log, so check for a change here.
         if is_read {
             etcd.ensure_current(&caller)?;
         }
@@ -93,8 +93,8 @@ pub(crate) async fn read(
 ) -> Result<Response, ApiError> {
     let mut form = body.value;
     let encoding = form.encoding;
-    // A `RangeRequest` uses revision 0 to mean the newest revision. So take an explicit revision 0 out of the form, and let
-    // `read_at_zero` serve it.
+    // A `RangeRequest` uses revision 0 to mean the newest revision, so it cannot express a read at revision 0 itself. If the
+    // client asks for revision 0, remove that field from `form`, and let `read_at_zero` serve the read.
     let is_at_zero = form.revision.take_if(|revision| *revision == 0).is_some();
     let request = form.into_request()?;
     let mut caller = shared.caller(&sender)?;
@@ -118,8 +118,9 @@ pub(crate) async fn read(
 /// current revision and the staleness in the reply come from a read of the newest state.
 async fn read_at_zero(shared: &Shared, request: RangeRequest) -> Result<ReadReply, KvError> {
     let service = shared.api.service.as_ref();
-    // The hiqlite backend, which has no `service`, keeps no history. So its read at revision 0 must fail once later revisions
-    // exist. Ask it for revision 1, which it refuses as soon as it has a newer one.
+    // The hiqlite backend, which has no `service`, keeps no history, so a read at revision 0 must fail once later revisions
+    // exist. Revision 0 would mean the newest one, so ask for revision 1, which hiqlite refuses as soon as it has a newer
+    // revision.
     let revision = if service.is_some() { 0 } else { 1 };
     let newest = shared.api.kv.read(RangeRequest { revision, limit: 1, keys_only: true, ..request }).await?;
     let requested = Revision(0);

@@ -21,10 +21,11 @@ use crate::auth::authenticate::Credentials;
 use crate::auth::policy::Policy;
 use crate::error::ApiError;
 
-/// Extracts the node ID from the request's path. Refuses the request if the sender may not run operations on that node.
+/// Extracts the node ID from the request's path. If it names another node, refuses the request unless the sender may run
+/// operations there.
 ///
-/// A member without a leader may have missed a revocation of permissions. So it lets users and clients run operations only on
-/// that member itself, and not on other nodes.
+/// While this node has no leader, it may have missed a revocation of permissions. So users and clients may then run operations
+/// only on this node.
 pub(crate) struct TargetNode(String);
 
 impl FromRequestParts<Arc<Shared>> for TargetNode {
@@ -138,8 +139,8 @@ pub(crate) async fn support_bundle(
     ask(&shared, &id, AgentRequest::SupportBundle, take).await
 }
 
-/// Sends `request` to the agent of node `id`, and returns the reply as JSON. `take` unwraps the expected variant of the reply.
-/// Any other variant is an error.
+/// Sends `request` to node `id`, and returns that node's reply as JSON. `take` unwraps the expected variant of the reply. Any
+/// other variant is an error.
 async fn ask<T>(
     shared: &Shared,
     id: &str,

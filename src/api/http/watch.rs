@@ -80,8 +80,8 @@ pub(crate) async fn watch(
     if sender.needs_leader {
         leader_reads.refresh().await?;
     }
-    // This node may have passed a client a reply from the leader, with a revision that this node has not applied yet. A watch
-    // without a start revision must begin after that revision.
+    // This node may have forwarded a reply from the leader to a client before applying that reply's revision itself. The client
+    // has then seen that revision, so a watch without a start revision must begin after it.
     let shown = leader_reads.returned_but_unapplied();
     let from = from.or(shown.map(Revision::next));
     let compacted = reader.compacted_revision();
@@ -184,7 +184,8 @@ impl EventStream {
                 biased;
                 () = &mut self.revoked => return Err(AuthError::NotAdmitted.into()),
                 news = tokio::time::timeout(idle, self.changes.next()) => news,
-                // The stream ends without an error, because clients reopen an ended stream but give up after an error.
+                // This node has had no leader or no working disk for a few seconds. End the stream without an error, because
+                // clients reopen an ended stream but give up after an error.
                 () = &mut self.stuck => {
                     self.has_ended = true;
                     return Ok(short(sse::progress(self.sent)));

@@ -26,7 +26,7 @@ const HISTORY_MS: u64 = 10 * 60 * 1_000;
 pub struct Load {
     pub(crate) puts: Meter,
     pub(crate) gets: Meter,
-    /// The load by client and by prefix.
+    /// Measures the request load by client and by key prefix, for `aspen top`.
     pub traffic: Arc<Traffic>,
     samples: Mutex<VecDeque<ActivitySample>>,
 }

@@ -53,7 +53,7 @@ impl RequestMetrics {
     }
 }
 
-/// Counts the reads and writes of keys that clients send over iroh.
+/// Counts the reads and writes of keys that clients send through `aspen connect` tunnels.
 pub(crate) struct TunnelMetrics {
     reads: Results,
     writes: Results,

@@ -21,7 +21,8 @@ use crate::server::connection::Channel;
 /// page of this node. Other values mean another site.
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
-/// Refuses a request that a page of another site has sent.
+/// Refuses a request that another site's web page may have sent. The request is refused if the browser's headers say so, or if
+/// it has no TLS and names an unknown host. `names` lists the host names that are allowed besides `localhost` and IP addresses.
 pub(crate) fn refuse(head: &Parts, channel: &Channel, names: &[AllowedHost]) -> Result<(), ApiError> {
     let has_tls = matches!(channel, Channel::Tls(_));
     // Browsers use HTTP/2 only over TLS, so a plaintext HTTP/2 request is not from a browser.

@@ -1,20 +1,20 @@
 //! Decides which connections are admitted, and holds the state that the requests of a connection share.
 //!
 //! Each admitted connection takes a slot, which counts it against the connection limit. A connection from another machine counts
-//! as unauthenticated until one of its requests is authorized. Unauthenticated connections must not use up the slots that health
-//! probes and clients with a token need.
+//! as unauthenticated until one of its requests is authorized. Unauthenticated connections must not use up the slots, because
+//! health probes and clients with a token need them.
 //!
 //! # Invariants
-//! - The number of slots follows from the limits on open files and memory. One source address may take all but a sixteenth of
+//! - The number of slots is derived from the limits on open files and memory. One source address may take all but a sixteenth of
 //!   the slots. All loopback addresses together count as one source.
-//! - At most `HTTP_UNAUTHENTICATED_MAX_COUNT` connections, and at most half of all, are unauthenticated. One source may have
-//!   `HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT` of those, and its further connections are closed.
-//! - [Known addresses](super::known_sources), from which a client has authenticated before, may use half of the remaining slots
-//!   for unauthenticated connections. Once those slots are taken, the limits above apply to known addresses too.
-//! - If no slot is left, a new connection is still served for one request, or for two seconds of HTTP/2. A health probe thus
-//!   gets its answer, and any other client gets an error that names the limit. Only the newest `HTTP_PROBES_MAX_COUNT` such
-//!   connections are kept, because a probe sends its request at once. A few that carry an operator's request, such as a backup,
-//!   are kept until that request is answered.
+//! - Unauthenticated connections may take `HTTP_UNAUTHENTICATED_MAX_COUNT` slots, but at most half of all slots. One source may
+//!   have `HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT` such connections, and its further ones are closed.
+//! - [Known addresses](super::known_sources) are those from which a client has authenticated before. Their unauthenticated
+//!   connections have a separate quota: half of the remaining slots. Once it is used up, the limits above apply to them too.
+//! - If no slot is left, a new connection is still served briefly: for one request, or for two seconds of HTTP/2. A health probe
+//!   thus gets its answer, and any other client gets an error that names the limit.
+//! - Only the newest `HTTP_PROBES_MAX_COUNT` of these brief connections stay open, because a probe sends its request at once. A
+//!   few more may stay open until an operator's request on them, such as a backup, is answered.
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -109,12 +109,12 @@ pub(crate) struct Connection {
     /// login holds the permit, an unauthenticated HTTP/2 connection is not closed at its timeout.
     pub(crate) login: Arc<Semaphore>,
     pub(crate) health_calls: Arc<Semaphore>,
-    /// The bytes that this connection's calls currently use of its allowance. The allowance is memory that was reserved for
-    /// calls when the connection was accepted.
+    /// How many bytes of this connection's allowance its calls are using. The allowance is the memory that was reserved for
+    /// those calls when the connection was accepted.
     pub(crate) used_allowance_bytes: Arc<AtomicUsize>,
-    /// Signals that this connection's large request bodies must be read even while they wait for memory. It is cancelled once
-    /// one body has stalled while another was waiting for memory. The unread frames of the waiting body may be what blocks the
-    /// stalled one.
+    /// Once cancelled, makes the node read this connection's large request bodies even while they wait for memory. It is
+    /// cancelled when one body stalls while another waits for memory, because the waiting body's unread frames may be blocking
+    /// the stalled one.
     pub(crate) needs_read_ahead: CancellationToken,
     pub(crate) inflow: Arc<Inflow>,
     /// Set once the client has begun to download a backup or a snapshot on this connection. The connection then has a longer
@@ -236,8 +236,8 @@ impl Connection {
     }
 
     /// Returns whether the connection may stay open while it is idle. An authenticated or local connection always may. Any other
-    /// connection may only if a client has authenticated from its address before. It then also needs one of the slots that are
-    /// reserved for such addresses, which this call tries to take.
+    /// connection needs one of the slots that are reserved for addresses from which a client has authenticated before. This call
+    /// tries to take such a slot.
     pub(crate) fn try_keep(&self) -> bool {
         let mut unauthenticated = self.unauthenticated.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(slot) = unauthenticated.as_mut() else { return true };

@@ -85,8 +85,8 @@ pub(super) struct FrameFilter {
     block: Vec<u8>,
     filtered: Vec<u8>,
     authorities: AuthorityFilter,
-    /// A count of filtered frames, which the connection's reader uses to pass them to h2 in batches. The filter adds one for
-    /// each frame. The reader subtracts each full batch, and then yields to other tasks.
+    /// The number of frames that the filter has seen, minus those that the connection's reader has passed to h2 in full batches.
+    /// The reader uses it to limit the batch size, and yields to other tasks after each full batch.
     pub(super) frames_count: usize,
 }
 

@@ -36,9 +36,9 @@ const PING_INTERVAL_MS: u64 = 30_000;
 /// to read before it sees the ping. A client may also pause while it downloads a backup.
 const PING_TIMEOUT_MS: u64 = aspen_model::limits::BACKUP_PIECE_TIMEOUT_MS;
 
-/// The node's memory for open calls, divided by this number, gives a connection's stream limit. Each call reserves more than
-/// this, so the memory runs out before the stream limit is reached. That is intended: a call without memory gets an error,
-/// whereas a client at the stream limit would wait silently.
+/// Determines how many concurrent streams an HTTP/2 connection may have: one for each this many bytes of the node's memory for
+/// open calls. Each call reserves more than this, so the memory runs out before the stream limit is reached. That is intended: a
+/// call without memory gets an error, whereas a client at the stream limit would wait silently.
 const BYTES_PER_STREAM: usize = 4 * 1024;
 
 /// How many frames are passed to h2 before the connection's task yields. Without this limit, h2 would read thousands of frames
@@ -50,19 +50,22 @@ const FRAMES_PER_TURN_COUNT: usize = 64;
 const LOCAL_RESETS_MAX_COUNT: usize = 1_000_000;
 
 /// The largest flow-control window of a connection, which limits the unread bytes of all its streams. It is the maximum that
-/// HTTP/2 allows.
+/// HTTP/2 allows. A node with little memory lowers the window to its memory budget for open calls.
 ///
-/// A node with little memory lowers the window to its memory budget for open calls. Even that window is too large to be filled
-/// by request bodies that wait for memory, so those cannot block other bodies. The window must also be large because h2 counts
-/// each unread small frame as 256 bytes. h2 closes the connection if such frames take half of the window.
+/// The window must be large for two reasons:
+///
+/// - Request bodies that wait for memory must not fill the window, because that would block other bodies. They cannot fill even
+///   the lowered window.
+/// - h2 counts each unread small frame as 256 bytes, and closes the connection if such frames take half of the window.
 const CONNECTION_WINDOW_BYTES: usize = i32::MAX as usize;
 
 /// How many bytes are read from an unauthenticated connection before reading pauses. This throttling ends as soon as one of the
 /// connection's requests is authorized.
 pub(super) const UNAUTHENTICATED_BURST_BYTES: usize = 64 * 1024;
 
-/// How long reading from an unauthenticated connection pauses after each `UNAUTHENTICATED_BURST_BYTES`. An unauthenticated
-/// request's body stays buffered for at most a second. So at this rate, the connection buffers less than a megabyte of bodies.
+/// How long reading from an unauthenticated connection pauses after each `UNAUTHENTICATED_BURST_BYTES`. This limits the
+/// connection to less than a megabyte per second. An unauthenticated request's body stays buffered for at most a second, so the
+/// connection buffers less than a megabyte of bodies.
 pub(super) const UNAUTHENTICATED_PAUSE_MS: u64 = 100;
 
 /// Returns hyper's builder for an HTTP/2 connection, configured with this node's limits. The connection must read its input

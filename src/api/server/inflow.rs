@@ -11,7 +11,7 @@ use tokio::time::Instant;
 #[derive(Debug, Default)]
 pub(crate) struct Inflow {
     bytes: AtomicU64,
-    /// The value of `bytes` at the start of a request body: the one that began last, among those that have arrived completely.
+    /// The highest value that `bytes` had at the start of any request body that has since arrived completely.
     last_complete_start: AtomicU64,
     paused_until: Mutex<Option<Instant>>,
 }

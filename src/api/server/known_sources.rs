@@ -35,7 +35,8 @@ pub(crate) struct Origin {
 }
 
 impl KnownSources {
-    /// Creates an empty table that allows `spares_max_count` idle, unauthenticated connections. One address may have half of them.
+    /// Creates an empty table of known addresses. These addresses may together keep `spares_max_count` unauthenticated
+    /// connections open while idle. One address may have half of those connections.
     pub(super) fn new(spares_max_count: usize) -> Self {
         let spares = ConnectionLimit::new(spares_max_count, spares_max_count / 2);
         Self { authenticated_at: Mutex::default(), spares }

@@ -62,7 +62,7 @@ struct Loaded {
     verifier: Arc<dyn ClientCertVerifier>,
     /// The node's certificate, and then its CAs.
     chain: Vec<Summary>,
-    /// When each certificate in the node's chain and each client CA expires, the earliest first.
+    /// The expiry times of the certificates in the node's chain and of the client CAs, the earliest first.
     expiries: Vec<Expiry>,
     /// The node's certificates and the client CAs. A reload compares them with the newly read ones, to detect whether the files
     /// have changed.
@@ -101,8 +101,8 @@ impl Tls {
         Ok(Self(Arc::new(Inner { paths, in_force, clients: Mutex::default() })))
     }
 
-    /// The certificates that have expired, or will within two weeks: those of the files and then those of connected
-    /// clients, each sorted by expiry.
+    /// Returns the certificates that have expired, or will within two weeks. Those from the node's TLS files come first, then
+    /// those of connected clients. Each group is sorted by expiry.
     pub fn expiring(&self) -> Vec<Expiry> {
         let mut clients = self.clients().expiries();
         clients.sort_by_key(|expiry| expiry.at);
@@ -110,7 +110,8 @@ impl Tls {
         in_force.expiries.iter().filter(|expiry| expiry.is_due()).cloned().chain(clients).collect()
     }
 
-    /// Reads the TLS files now, and starts using them if they have changed. This call blocks.
+    /// Reads the TLS files now, and starts using them if they have changed. Files that cannot be read or parsed are ignored
+    /// without an error. This call blocks.
     ///
     /// # Errors
     /// If the new chain is rejected because one of its certificates has expired or is not valid yet. All previous files then
@@ -118,8 +119,9 @@ impl Tls {
     pub fn reload(&self) -> Result<(), TlsProblem> {
         match self.refresh() {
             Err(problem @ TlsProblem::Kept(_)) => Err(problem),
-            // These two problems do not fail a reload of the settings. `Unusable` does not, because the new settings may name
-            // other files. `InForce` does not, because an expired certificate would not prevent the node from starting either.
+            // Two problems must not make a reload of the settings fail. Unusable files (`Unusable`) may be replaced by other
+            // files that the new settings name. An expired certificate in use (`InForce`) would not prevent the node from
+            // starting either.
             Ok(()) | Err(TlsProblem::Unusable(_) | TlsProblem::InForce(_)) => Ok(()),
         }
     }
@@ -166,9 +168,9 @@ impl Tls {
             let Summary { subject, validity: Validity { not_before, not_after }, .. } = &new.chain[position];
             format!("the certificate '{subject}' in {path} has expired or is not valid yet: it is valid from {not_before} to {not_after}")
         });
-        // Reject an invalid new chain only if it is worse than the chain in use. It is worse if the chain in use is valid, or if
-        // its first invalid certificate is closer to the leaf. Both chains may end in an expired CA that clients do not need,
-        // and that CA must not prevent a renewal.
+        // Reject an invalid new chain only if it is worse than the old one. That is so if the old chain is valid, or if the new
+        // chain's first invalid certificate is closer to the leaf. Both chains may end in an expired CA that clients do not
+        // need, and that CA must not prevent a renewal.
         let is_worse = in_force.borrow().first_invalid().is_none_or(|old| first_invalid < Some(old));
         if let Some(invalid) = invalid.as_ref().filter(|_| is_worse) {
             return Err(TlsProblem::Kept(invalid.clone()));

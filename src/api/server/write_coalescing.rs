@@ -105,7 +105,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for CoalescingStream<T> {
             ready!(self.poll_write_joined(context))?;
         }
         if bytes < self.joined_max_bytes / 2 || !self.joined.is_empty() {
-            // More frames are likely to follow a full-size frame, so reserve the largest buffer for one.
+            // A full-size frame is likely to be followed by more frames, so in that case reserve the maximum buffer size at once.
             let expected = if bytes >= FRAME_BYTES { self.joined_max_bytes } else { self.last_joined_bytes };
             let room = bytes.max(expected.saturating_sub(self.joined.len()));
             self.joined.reserve(room);

@@ -125,7 +125,8 @@ impl Trace {
         self.facts().request_bytes = bytes as u64;
     }
 
-    /// Records the response's length, for a response whose body does not report its own size.
+    /// Records the response's length for the load measurements and logs. This is needed if the response body cannot report its
+    /// own size.
     #[inline(never)]
     pub(crate) fn note_response_bytes(&self, bytes: usize) {
         self.facts().response_bytes = Some(bytes as u64);

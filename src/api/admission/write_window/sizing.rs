@@ -16,24 +16,25 @@ pub(super) const WRITE_WINDOW_MIN_BYTES: usize = 512 * 1024;
 /// The largest limit on write bytes in flight. It is enough to saturate 1 Gbit/s at a latency of 250 ms.
 const WRITE_WINDOW_MAX_BYTES: usize = 32 * 1024 * 1024;
 
-/// Small writes may always take at least this much longer than the base latency before the window shrinks. With less, batches on
-/// a LAN would have too few writes to share the cost of an fsync.
+/// The lowest queueing delay that small writes are allowed before the write window (the limit on bytes in flight) shrinks. The
+/// delay is the latency above that of a write with no queue. With a lower allowance, batches on a LAN would have too few writes
+/// to share the cost of an fsync.
 const SMALL_DELAY_MIN: Duration = Duration::from_millis(20);
 
-/// Large writes may always take at least this much longer than the base latency before the window shrinks. Each takes
-/// milliseconds of CPU time, so the 20 ms of small writes would allow only about three per batch.
+/// The lowest queueing delay that large writes are allowed before the write window (the limit on bytes in flight) shrinks. Each
+/// takes milliseconds of CPU time, so the 20 ms of `SMALL_DELAY_MIN` would allow only about three per batch.
 const LARGE_DELAY_MIN: Duration = Duration::from_millis(60);
 
-/// The most that a write's latency may exceed the base latency before the window shrinks. On a slow link, latency is mostly
-/// transfer time, so more concurrent writes would not raise throughput.
+/// The highest queueing delay that a write is allowed before the write window (the limit on bytes in flight) shrinks. On a slow
+/// link, latency is mostly transfer time, so more concurrent writes would not raise throughput.
 const QUEUE_DELAY_MAX: Duration = Duration::from_millis(250);
 
-/// Upper limit of the target latency: a slower write always shrinks the window. This holds even if other members' queued writes
-/// have raised the base latency this high.
+/// Upper limit of the target latency: a slower write always shrinks the write window (the limit on bytes in flight). This holds
+/// even if the latency comes from other members' queued writes, and this node has no queue.
 const TARGET_MAX: Duration = Duration::from_millis(limits::REQUEST_TIMEOUT_MS / 4);
 
-/// If the window stays less than half full for this long, it returns to its initial size, because the leader or the link may
-/// have changed.
+/// If writes use less than half of the write window (the limit on bytes in flight) for this long, the window returns to its
+/// initial size. The leader or the link may have changed meanwhile.
 const UNUSED_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The size and latency of one finished write, used to resize the window.
@@ -63,8 +64,10 @@ impl Sizing {
         }
     }
 
-    /// Resizes the window after a write has ended, by `bytes * (factor - 1)`. The factor is the target latency divided by the
-    /// measured latency, clamped to between 0.5 and 2. So a full window of writes at most halves or doubles the window.
+    /// Adjusts the write window (the limit on bytes in flight) after a write has ended.
+    ///
+    /// The window changes by `bytes * (factor - 1)`. The factor is the target latency divided by the measured latency, clamped
+    /// to between 0.5 and 2. So a full window of writes at most halves or doubles the window.
     pub(super) fn note(&mut self, Sample { bytes, in_flight_bytes, began, took }: Sample) {
         let had_no_queue = in_flight_bytes <= bytes.max(WRITE_WINDOW_MIN_BYTES);
         if had_no_queue || took < self.base_latency {

@@ -1,4 +1,4 @@
-//! What `aspen doctor` says about this node's declared users and roles.
+//! Builds the warnings and notes that `aspen doctor` shows about the users and roles declared in this node's settings.
 
 use aspen_access::declared::Declared;
 use aspen_model::{Finding, NodeId, Severity};
@@ -8,7 +8,7 @@ use super::members::Others;
 use super::plan::{Objection, Plan};
 use super::salt::digest;
 
-/// Maximum number of names that one finding lists. For the rest, it gives only their number.
+/// Maximum number of user or role names that one `aspen doctor` message lists. Further names are summarized as "and N more".
 const NAMES_MAX_COUNT: usize = 5;
 
 /// Returns a digest and a display label for each declared user and role, and for `auth_enabled` if it is on. Members compare the

@@ -1,6 +1,7 @@
-//! What the other members have last reported about their declared users.
+//! Stores the other members' latest reports about the users that their settings declare.
 //!
-//! The reports are kept in a file, so that even after a restart this node does not replace the passwords of a member that is down.
+//! This node must not replace a password that another member declares, even while that member is down. So the reports are kept
+//! in a file, where they survive a restart of this node.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -42,8 +43,8 @@ impl Members {
         &self.others
     }
 
-    /// Updates the other members' reports from `views`, the result of polling all members. Returns whether anything has changed,
-    /// and if so saves the reports to disk.
+    /// Updates the stored reports of the other members from `views`, the result of polling all members. If anything has changed,
+    /// saves the reports to disk and returns true.
     pub(super) async fn note(&mut self, own: NodeId, views: Vec<NodeView>) -> bool {
         let other = |view: NodeView| {
             let answer = view.report.map(|report| report.vitals?.declaration?.users);

@@ -28,7 +28,7 @@ pub(super) struct Known {
     password: Password,
     /// The password hash that the cluster stores for the user. It is empty if there is none.
     stored: Bytes,
-    /// The value of `Passwords::round` when `password` or `stored` last changed.
+    /// The reconciliation round (`Passwords::round`) in which `password` or `stored` last changed.
     changed_in: u64,
     /// Whether `password` matches `stored`, or `None` until that is verified.
     pub(super) matches: Option<bool>,

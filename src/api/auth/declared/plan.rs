@@ -3,8 +3,8 @@
 //!
 //! # Invariants
 //! - Users, roles and permissions are only added. If members declare different ones, the cluster ends up with their union.
-//! - A stored password is replaced only if no other member is known to declare it. In addition, the member that set the password
-//!   must be known not to declare it any more.
+//! - A stored password is not replaced while another member is known to declare it. Nor is it replaced until this node knows
+//!   that the member who set it has stopped declaring it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,7 +42,8 @@ pub(super) struct Plan {
     pub(super) enables_auth: bool,
     /// The users whose declared passwords must be hashed before they can be stored.
     pub(super) to_hash: Vec<String>,
-    /// The users whose stored passwords cannot be replaced yet, grouped by the member that prevents it and by the reason.
+    /// The users whose stored passwords cannot be replaced yet, because another member may still declare those passwords. They
+    /// are grouped by that member's ID and by its `Objection`.
     pub(super) waiting: BTreeMap<(NodeId, Objection), Vec<String>>,
     /// Roles that the settings give to a user, but that neither the settings declare nor the cluster stores.
     pub(super) missing_roles: BTreeSet<String>,
@@ -135,8 +136,8 @@ impl Plan {
     }
 
     /// Returns the new hash to store for the user `name`, if the stored password is known to differ from the declared one. If
-    /// another member objects, adds the user to `waiting` and returns `None`. If the hash is not computed yet, adds the user to
-    /// `to_hash` and returns `None`.
+    /// another member may still declare the stored password, adds the user to `waiting` and returns `None`. If the hash is not
+    /// computed yet, adds the user to `to_hash` and returns `None`.
     fn hash_to_store(&mut self, name: &str, known: &Known, revision: u64, others: &Others) -> Option<String> {
         if known.matches != Some(false) {
             return None;

@@ -1,9 +1,9 @@
-//! The salt of a password hash. Members use it to identify the hash and the member that made it, because the salt does not
-//! depend on the password.
+//! The salt of a password hash. Members use the salt to tell which hash they mean, and which member made it. They can share it
+//! safely, because it does not depend on the password.
 //!
-//! A declared password's salt is 12 random bytes and a 4-byte tag. The tag is the start of a BLAKE3 hash over the random bytes
-//! and the node ID. Members of different versions read the salt, so this layout and the salt's digest (`stamp`) must stay
-//! stable.
+//! For a password that the settings declare, the salt is 12 random bytes and a 4-byte tag. The tag is the start of a BLAKE3 hash
+//! over the random bytes and the ID of the node that made the salt. Members of different versions read the salt, so this layout
+//! and the salt's digest (`stamp`) must stay stable.
 
 use aspen_model::NodeId;
 

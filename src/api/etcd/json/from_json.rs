@@ -22,7 +22,8 @@ use tonic::Status;
 use crate::admission::elements::{describe, ensure_within_ceiling};
 use crate::refusal::{Refusal, shortened};
 
-/// Base64 in the standard or the URL-safe alphabet, without its padding. It may have line breaks, as the program `base64` writes them.
+/// A lenient base64 decoder for text whose padding has been removed. It accepts the standard and the URL-safe alphabet, and
+/// ignores line breaks, which the program `base64` writes.
 static BASE64: LazyLock<Encoding> = LazyLock::new(|| {
     let mut lenient = BASE64_NOPAD.specification();
     lenient.check_trailing_bits = false;
@@ -158,8 +159,8 @@ impl<'de> Visitor<'de> for Field<'_> {
     }
 }
 
-/// Encodes a single JSON value as a protobuf field, including the field's key. Maps and numbers other than varints are not
-/// supported, because no request has them.
+/// Encodes a single JSON value as a protobuf field, including the field's tag. Protobuf maps and numeric types other than
+/// varints are not supported, because no request has them.
 struct Element<'a> {
     field: &'a FieldDescriptor,
     elements: &'a Cell<usize>,

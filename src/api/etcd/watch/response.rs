@@ -1,4 +1,5 @@
-//! Turns the events of a watch into responses: one for all of them, or fragments if the client asked for those.
+//! Turns a watch's events into responses. The events go into a single response, or are split into fragments if the client asked
+//! for that.
 
 use aspen_model::Event;
 use aspen_model::messages::etcdserverpb::WatchResponse;
@@ -11,8 +12,8 @@ use crate::etcd::long_watch_response::{LongResponse, Size};
 use crate::etcd::outgoing::Outgoing;
 use crate::refusal::Refusal;
 
-/// A watch response whose events take at most this many bytes is encoded into one buffer. Longer ones are encoded in chunks,
-/// because each watcher needs its own copy of the encoded bytes.
+/// A watch response whose events take at most this many bytes is encoded into one buffer. A longer one is encoded chunk by chunk
+/// to save memory, because each watcher needs its own copy of the encoded bytes.
 const WHOLE_MAX_BYTES: usize = 64 * 1024;
 
 /// Maximum size of the events in one fragment, unless a single event is larger. It equals etcd's default request size limit, so
