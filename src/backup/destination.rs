@@ -120,8 +120,8 @@ impl Destination {
 
     /// Begins to write a backup without checking whether its name exists. The caller must know that the name is new.
     pub fn create_unchecked(&self) -> Result<Output, Error> {
-        // Allow replacing a local file with the same name. Generated names contain the time, so such a file can only be from the
-        // same second.
+        // Allow replacing a local file with the same name. Callers generate names that contain the current time, so such a file
+        // must have been created in the same second.
         self.output(matches!(self, Self::File(_)))
     }
 

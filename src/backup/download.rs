@@ -19,7 +19,8 @@ pub async fn download<E: From<Error>>(
     download_after(Bytes::new(), body, recipients, write).await
 }
 
-/// Like [`download`], for a response whose first bytes were already read into `front`.
+/// Like [`download`], but for a response that the caller has begun to read. `front` has the bytes already read from `body`.
+/// Verifies the backup, encrypts it if there are recipients, and passes it to `write`.
 pub(crate) async fn download_after<E: From<Error>>(
     front: Bytes,
     mut body: BackupBody,

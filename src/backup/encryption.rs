@@ -56,8 +56,8 @@ impl Recipients {
         !self.0.is_empty()
     }
 
-    /// Returns a digest of the keys that does not depend on their order. It is part of file names, so it must
-    /// stay stable.
+    /// Returns a digest of these public keys that does not depend on their order. The digest is stored in file names, so its
+    /// computation must stay stable.
     pub fn digest(&self) -> u64 {
         let keys: BTreeSet<_> = self.0.iter().map(|(_, text)| text.to_ascii_lowercase()).collect();
         let digest = Md5::digest(String::from_iter(keys));
@@ -90,7 +90,8 @@ fn identity(key: &str) -> Result<Box<dyn Identity>, &'static str> {
     }
 }
 
-/// Parses the keys in a file. Fails if there is none, so that a file that was emptied by mistake does not switch encryption off.
+/// Reads a file of age encryption keys, one per line, and parses each with `parse`. Fails if the file has no key, so that a file
+/// that was emptied by mistake does not switch encryption off.
 fn keys_in<K>(path: &Path, parse: fn(&str) -> Result<K, &'static str>) -> Result<Vec<K>, String> {
     let text = text::read(path)?;
     let key = |(number, line)| parse(line).map_err(|reason| format!("line {number}: {reason}"));

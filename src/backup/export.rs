@@ -70,7 +70,7 @@ fn encode(bytes: &[u8]) -> String {
     }
 }
 
-/// The parsed JSON of an export file. Its raw values are slices of the file's text, so that an error can report their line number.
+/// The parsed JSON of an export file. Each `RawValue` is a slice of the file's text, so that an error can report its line number.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "an object with `prefix` and `keys`")]
 struct JsonFile<'t> {
@@ -156,9 +156,9 @@ fn other_dump(json: &str) -> Option<ExportError> {
     if let Ok(fields) = serde_json::from_str::<Fields<'_>>(json)
         && fields.contains_key("header")
     {
-        // Check that the dump has values. `etcdctl` omits empty values, so a keys-only dump looks like one whose values are all
-        // empty, and importing it would erase them. A text search suffices, because the base64 of keys and values contains no
-        // quotes.
+        // Check that the dump has at least one value. `etcdctl` omits empty values, so a keys-only dump looks like a dump whose
+        // values are all empty. Importing it would erase the cluster's values. A text search for the field name suffices,
+        // because keys and values are in base64, which contains no quotes.
         let has_values = fields.get("kvs").is_some_and(|kvs| kvs.get().contains(r#""value""#));
         return Some(if has_values && !fields.contains_key("more") {
             ExportError::OfEtcdctl

@@ -119,8 +119,8 @@ async fn follow(
         *current = tokio::select! {
             halt = writer.run(job) => match halt {
                 Halt::Failed(error) if error.is_full() => {
-                    // The backup storage is full. Clear `previous`, which would exclude this chain from being resumed, so that
-                    // the same chain continues once there is space.
+                    // The backup storage is full. Clear `previous`, so that this same chain is resumed once there is space.
+                    // `first_chain` never resumes the chain in `previous`.
                     previous = None;
                     None
                 }
@@ -148,8 +148,8 @@ fn age(clock: Clock, time_ms: u64) -> Duration {
     Duration::from_millis(clock.ms_at(Instant::now()).saturating_sub(time_ms))
 }
 
-/// Prints that a backup chain has ended because it is broken. Also tells the cluster the last time that can still be restored,
-/// so that the cluster's backup chain metric goes back to that time.
+/// Prints that a backup chain has ended because it is broken. Also reports the chain's last restorable time to the cluster, so
+/// that the cluster's metrics no longer show the chain as more up to date than it is.
 async fn report_break(job: &Job<'_>, id: ChainId, clock: Clock, (reason, last): scrub::Break) {
     job.announce_end(id, last.unwrap_or(id.base), &reason);
     job.note("the newest changes cannot be restored until another chain has started");

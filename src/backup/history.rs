@@ -91,8 +91,8 @@ pub async fn of_backup<E: From<Error>>(
     list_puts(puts, &mut visit)
 }
 
-/// Passes the changes of the selected keys from backup chains to `visit`. If some revisions are missing, it still lists the
-/// changes after them. Returns the last revision that was read.
+/// Reads the backup chains at `path`, and passes each change of the selected keys to `visit`. Returns the last revision that was
+/// read. If some revisions are missing, it still lists the changes after them, and then returns an error.
 pub fn of_chain<E: From<Error>>(
     path: &Path,
     access: &Access,

@@ -75,7 +75,8 @@ impl Drop for Partial {
     }
 }
 
-/// Removes an incomplete file unless a backup is writing it. The caller must pass only a path that no later backup will use.
+/// Removes the incomplete backup file at `path`, unless a running backup holds its lock or the file is empty. The caller must
+/// ensure that no later backup will use this path.
 pub fn remove_if_abandoned(path: &Path) -> io::Result<()> {
     let file = open_existing(path)?;
     // Leave an empty file alone, because a backup may have just created it and not locked it yet.
@@ -94,9 +95,9 @@ fn open_existing(path: &Path) -> io::Result<File> {
     OpenOptions::new().write(true).open(path)
 }
 
-/// Creates and locks the file at `path`. Returns `None` if the caller must try again, because another process has renamed or
-/// removed the file, or because this call has removed a stale file. A stale file is not reused, because other users may be able
-/// to read it.
+/// Creates and locks the file at `path`. Returns `None` if the caller must try again. That happens if another process has
+/// renamed or removed the file, or if this call has removed a stale file left by an earlier backup. A stale file is not reused,
+/// because other users may be able to read it.
 fn lock(path: &Path) -> Result<Option<File>, TryLockError> {
     // Only the owner may read the file, because it has all of the cluster's data.
     let created = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);

@@ -15,7 +15,7 @@ pub(crate) fn byte_bar(what: &'static str, bytes: u64) -> ProgressBar {
     styled(ProgressBar::new(bytes), what, "{prefix:8} {bar:40} {bytes} of {total_bytes}, {eta} left")
 }
 
-/// A counter for an unknown number of keys.
+/// Returns a progress display that counts the keys read, for use when their total is unknown.
 pub(crate) fn key_counter(what: &'static str) -> ProgressBar {
     styled(ProgressBar::no_length(), what, "{prefix:8} {pos} keys read in {elapsed}")
 }

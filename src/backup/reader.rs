@@ -130,7 +130,8 @@ impl BackupReader {
         self.check.decoder.catalog()
     }
 
-    /// Returns the next part, or `None` once the entire file is read and verified.
+    /// Decodes and returns the next part of the backup: its header, a chunk of keys, or its final totals. Returns `None` once
+    /// the entire file is read and verified.
     pub fn next_part(&mut self) -> Result<Option<Decoded>, Error> {
         let bad = |source| Error::BadBackup { path: self.path.clone(), source };
         loop {

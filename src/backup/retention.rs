@@ -21,7 +21,7 @@ use futures::{StreamExt, stream};
 use super::destination::Destination;
 use crate::error::storage::StorageError;
 
-// The parts of a generated name. Backups of earlier runs are recognized by them, so they must stay stable.
+// The fixed parts of a generated backup file name. They must stay stable, because existing backups are recognized by them.
 pub(crate) const PREFIX: &str = "aspen-";
 const TIME: &str = "%Y-%m-%dT%H-%M-%S%.3fZ";
 const SUFFIX: &str = ".backup";
@@ -47,7 +47,8 @@ impl Name {
         format!("{PREFIX}{time}-{cluster_id}{}", if is_encrypted { ENCRYPTED_SUFFIX } else { SUFFIX })
     }
 
-    /// When the backup began, by the clock of the command's machine.
+    /// Returns the time in the name, in milliseconds since 1970. It is when the backup began, by the clock of the machine that
+    /// ran the backup command.
     pub fn time_ms(&self) -> u64 {
         self.time.and_utc().timestamp_millis().try_into().unwrap_or(0)
     }
@@ -91,8 +92,8 @@ fn cluster_in_header(path: &Path) -> Option<ClusterId> {
     }
 }
 
-/// Deletes the oldest backups, so that `keep` backups remain, including the new backup `stored`. Only backups older than
-/// `stored` are counted and deleted. Returns how many were deleted.
+/// Deletes the cluster's oldest backups in the directory of the new backup `stored`, so that `keep` backups remain, including
+/// `stored`. Backups that are newer than `stored` are neither counted nor deleted. Returns how many were deleted.
 pub async fn apply(stored: &Destination, cluster_id: ClusterId, keep: u32) -> Result<usize, StorageError> {
     let (directory, name) = stored.split();
     let new = Name::parse(&name).expect("the new backup has a generated name");
@@ -108,7 +109,8 @@ pub async fn delete(
 ) -> Result<(), StorageError> {
     let deletes = stream::iter(names).map(|name| directory.join(&name).delete());
     let mut deletes = deletes.buffer_unordered(DELETES_MAX_COUNT);
-    // One backup that is locked against deletion must not prevent the deletion of the others.
+    // Go on after a permanent error, and return the first such error at the end. One backup that is locked against deletion must
+    // not prevent the deletion of the others.
     let mut refusal = None;
     while let Some(deleted) = deletes.next().await {
         match deleted {

@@ -1,4 +1,4 @@
-//! Writes a source, such as a merged chain, as an ordinary backup.
+//! Copies a backup source, such as a backup chain that was merged into one state, to an ordinary single-file backup.
 
 use aspen_model::BackupCatalog;
 use aspen_store::copies::backup::{BackupHeader, BackupWriter, Decoded, rows_of};

@@ -20,7 +20,7 @@ use crate::selection::Selection;
 use crate::source::Source;
 use crate::spool::{Spool, Spooled};
 
-/// The most keys in one page. The node also limits a page's bytes.
+/// Maximum number of keys that one range request fetches from the cluster. The node also limits the size of each response in bytes.
 const PAGE_MAX_KEYS: u64 = 1_000;
 
 /// The revision at which the cluster is read.
@@ -34,7 +34,7 @@ pub enum At {
     Revision(Revision),
 }
 
-/// How the cluster is read.
+/// Options for reading keys from the cluster, such as the revision to read at and whether to leave out values.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Reading {
     pub at: At,
@@ -90,8 +90,8 @@ impl<'c> Rows<'c> {
         Ok(Self { cluster_id: header.origin.cluster_id, ..rows })
     }
 
-    /// Reads the rows that were collected in a `Spool`. All rows must have been pushed with the same rank, so that they come out
-    /// in key order.
+    /// Creates a reader of the rows in `spool`, a buffer that sorts rows by a rank and then by key. All rows must have been
+    /// pushed with the same rank, so that they come out in key order.
     pub(crate) fn of_spool(spool: Spool, revision: Revision) -> Result<Self, Error> {
         Ok(Self::new(Origin::Spool(spool.finish()?), KeyRange::all().into(), revision))
     }

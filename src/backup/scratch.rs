@@ -6,7 +6,7 @@
 //! # Invariants
 //!
 //! The files have no names, so they disappear however the command ends. For an encrypted backup chain, the files are encrypted
-//! with a key that exists only in memory. Their freed disk blocks then reveal nothing either.
+//! with a secret that exists only in memory. Their data then cannot be recovered from freed disk blocks either.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
@@ -150,7 +150,7 @@ impl Read for FileCursor {
     }
 }
 
-/// Reads a sorted temporary file. It holds the next key in memory, but reads that key's row only on request.
+/// Reads a sorted temporary file. It holds the next key in memory, but reads that key's row only when `pop` is called.
 pub struct RunReader {
     input: Box<dyn Read>,
     left: u64,
@@ -164,7 +164,7 @@ impl RunReader {
         self.key.as_deref()
     }
 
-    /// The next key and its row.
+    /// Removes and returns the next key and its row, or `None` at the end of the file. Fails if their checksum is wrong.
     pub fn pop(&mut self) -> io::Result<Option<(Vec<u8>, Vec<u8>)>> {
         let Some(key) = self.key.take() else { return Ok(None) };
         let row = self.read(self.row_bytes)?;

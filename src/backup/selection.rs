@@ -3,7 +3,7 @@
 use aspen_model::KeyRange;
 use bytes::Bytes;
 
-/// One way to name keys.
+/// Selects keys by exact name, by prefix, or by a pattern.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Selector {
     Key(Bytes),

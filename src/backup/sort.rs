@@ -27,7 +27,7 @@ pub struct Sorter {
     bytes: usize,
     max_bytes: usize,
     longest_key_bytes: usize,
-    /// The sorted temporary files, the oldest first. Each has the number of merges that it has been through.
+    /// The sorted temporary files, the oldest first. Each is paired with the number of merge passes that its data has been through.
     runs: Vec<(u32, Run)>,
 }
 

@@ -30,7 +30,8 @@ use crate::scratch::temporary_file;
 
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
-/// A backup that can be opened any number of times. Once it is opened again, earlier readers must no longer be used.
+/// A backup in a file, a pipe or an S3 object, which can be opened for reading any number of times. Each `open` invalidates the
+/// readers that earlier calls returned.
 pub struct Source {
     path: PathBuf,
     identities: Identities,
@@ -158,8 +159,8 @@ impl Source {
         Ok((open(&unzipped)?, Some(unzipped)))
     }
 
-    /// Fails unless `start`, the first bytes of a zipped file, begins a backup, an etcd snapshot or an encrypted file. The check
-    /// avoids unzipping all of a file that cannot be used.
+    /// Fails unless a zipped file looks like a backup, an etcd snapshot or an encrypted file, judging by its first bytes in
+    /// `start`. The check avoids unzipping all of a file that cannot be used.
     fn ensure_known(&self, start: &[u8]) -> Result<(), Error> {
         if is_snapshot(start) || is_encrypted(&self.path, start)? {
             return Ok(());
@@ -244,7 +245,9 @@ impl Source {
     }
 }
 
-/// Converts a read error to an error that names its cause: the store, the decryption or the disk.
+/// Converts an I/O error from reading the backup at `path` into a specific `Error`. An `Error` or `StorageError` inside it, such
+/// as an S3 failure, is unwrapped. Invalid or truncated data, for example from a failed decryption, is reported as a corrupt
+/// file. Anything else is reported as a failure to read the file.
 pub fn read_error(path: &Path, error: io::Error) -> Error {
     let path = path.to_owned();
     let error = match error.downcast::<Error>() {

@@ -11,8 +11,8 @@ use crate::error::Error;
 use crate::scratch::Scratch;
 use crate::sort::{ENTRY_OVERHEAD_BYTES, Sorted, Sorter};
 
-/// The most bytes of rows that are kept in memory. It exceeds the largest request, so a restore that fits into one write needs
-/// no temporary file.
+/// Maximum size of the rows that are kept in memory before they move to temporary files. It exceeds the largest request size. A
+/// restore that fits into one write under the default request limits stays below this, and needs no temporary file.
 const SPOOL_MEMORY_MAX_BYTES: usize = 16 * 1024 * 1024;
 
 const _: () = assert!(REQUEST_CEILING_BYTES < SPOOL_MEMORY_MAX_BYTES);
@@ -33,7 +33,8 @@ impl Spool {
         self.insert([&rank.to_be_bytes(), &row.key[..]].concat(), row.encode_to_vec())
     }
 
-    /// Like [`Self::push`], but orders rows by key, then by revision, and then by `number`.
+    /// Adds a row, like [`Self::push`]. Rows added this way are returned in order of key, then of revision, and then of
+    /// `number`, which orders a key's changes within one revision.
     pub(crate) fn push_change(&mut self, row: &KeyValue, number: u64) -> Result<(), Error> {
         // Encode the key so that it sorts before every longer key that begins with it, whatever revision is appended. Each zero
         // byte becomes `0, 1`, and `0, 0` ends the key.

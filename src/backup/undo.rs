@@ -1,17 +1,17 @@
-//! Restores selected keys in the cluster with ordinary writes. Their values come from a source of rows, such as a backup. `aspen
-//! undo` is the special case that reverts some revisions.
+//! Restores selected keys in the cluster with ordinary writes. Their values come from a source, such as a backup. `aspen undo`
+//! is a special case, which reverts the changes of some revisions.
 //!
-//! `rules` decides what happens to one key, `plan` collects those decisions, and `writer` carries them out.
+//! The module `rules` decides what happens to one key, `plan` collects those decisions, and `writer` carries them out.
 //!
 //! # Invariants
 //!
 //! - Nothing is written before the source has been read to its end. A corrupt backup therefore changes nothing, and a compaction
 //!   cannot stop a restore halfway.
 //! - A value that a client writes after the command has begun is never overwritten or deleted.
-//! - An undo writes only keys that no later revision has changed. It can be told to fail if a later revision has changed any of
-//!   its keys. Such a failed undo writes nothing at all, provided that it fits into one transaction.
-//! - A key that had a lease is written only with that lease. An expired or revoked lease is granted again only if the user asks
-//!   for that.
+//! - An undo skips each key that a later revision has changed again. Optionally, it fails instead. If the undo fits into one
+//!   transaction, such a failure writes nothing at all.
+//! - A key that had a lease is restored only with that same lease. An expired or revoked lease is granted again only if the user
+//!   asks for that.
 
 mod deletions;
 mod leases;

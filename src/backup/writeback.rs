@@ -18,8 +18,8 @@ use tokio::task::JoinHandle;
 /// this many bytes to be written. That takes 10 ms at 100 MB/s.
 const STEP_BYTES: usize = 1024 * 1024;
 
-/// The longest wait for the previous sync to finish, after which writing continues anyway. It is short, because the node that
-/// sends a backup aborts it if the receiver stalls.
+/// Maximum time to wait for the previous sync to finish. After it, writing continues anyway. The timeout is short, because the
+/// node that sends a backup aborts the transfer if the receiver stalls.
 const STEP_TIMEOUT_MS: u64 = 1_000;
 
 #[derive(Default)]

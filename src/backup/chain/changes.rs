@@ -117,8 +117,8 @@ impl Listing<'_, '_> {
             )?;
             self.reached = header.revision;
         }
-        // Skip each provisional file (one without the times of its changes) if a final file repeats its changes. Only the final
-        // file has the times from the cluster's log.
+        // Skip each provisional file whose changes a later, final file repeats. A provisional file lacks the times of its
+        // changes: only the final file has them, from the cluster's log.
         let repeated = chain.last_final().map(|file| file.to.revision);
         chain.changes.retain(|file| file.is_final() || Some(file.to.revision) > repeated);
         Replay::run(directory, &chain, Stop::at(last), &mut |change| self.add(change))?;

@@ -146,8 +146,9 @@ fn merge<'c>(
     let mut users_known_until = None;
     for candidate in &candidates {
         match candidate.merge(directory, part) {
-            // Skip this chain if it cannot show which users the cluster had at the target. The newest state is an exception: it
-            // must be restorable even if the cluster was lost before the backup command could confirm its users.
+            // In a full restore, skip this chain if it cannot show which users the cluster had at the target time or revision.
+            // Do not skip it when restoring the newest state. That must work even if the cluster was lost before the backup
+            // command could check the cluster's users.
             Ok(Merged { users_known_until: Some(known), .. })
                 if matches!(part, Part::Everything) && target != Target::End =>
             {
@@ -158,8 +159,8 @@ fn merge<'c>(
                 return Ok((candidate.chain, merged));
             }
             Err(Error::Chain(ChainError::Broken { fault, last })) => {
-                // Keep the first fault for the error message, but let a later fault replace a missing full backup. That backup
-                // may just be unfinished, and must not hide the fault of an older chain.
+                // Keep the first fault for the error message, unless that fault is a missing full backup. Such a backup may just
+                // be unfinished, and must not hide the fault of an older chain.
                 if matches!(first_fault, None | Some(Fault::NoBase { .. })) {
                     first_fault = Some(fault);
                 }

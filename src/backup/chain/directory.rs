@@ -109,8 +109,8 @@ impl Directory {
         Ok(all.into_iter().map(|(name, _)| name).filter(is_meant).collect())
     }
 
-    /// Whether a chain has lost its newest files since it was listed. That suggests that `--keep` is deleting the chain, because
-    /// it deletes the newest files first.
+    /// Whether a chain has lost its newest files since it was listed. That suggests that the backup command is deleting the
+    /// chain as too old (`--keep`), because it deletes the newest files first.
     pub(super) fn is_expiring(&self, chain: &Chain) -> Result<bool, StorageError> {
         let now = list_blocking(&self.path, &self.s3)?;
         Ok(!now.iter().any(|other| other.id == chain.id && other.extent() >= chain.extent()))

@@ -10,12 +10,12 @@ use super::name::{self, Base, ChangeFile, Entry, PREFIX};
 use crate::destination::Destination;
 use crate::error::storage::StorageError;
 
-/// How far an old chain may lag behind a new one while the backup command writes to both, and still count as reaching as far. It
-/// equals the time by which a chain may lag behind the cluster.
+/// While the backup command starts a new chain, it writes to the old chain too. The old chain counts as reaching as far as the
+/// new one if it lags behind by at most this time. A chain may lag behind the cluster by the same time.
 const HANDOVER_LAG_MAX_MS: u64 = 10_000;
 
-/// If a chain has no full backup and spans at most this time, the backup command is assumed to have been interrupted while it
-/// started the chain.
+/// If a chain has no full backup and spans at most this time, it counts as an interrupted start: the backup command probably
+/// stopped before it had stored the full backup.
 const START_MAX_MS: u64 = 10 * 60 * 1000;
 
 #[derive(Clone, Debug)]
@@ -51,8 +51,8 @@ impl Chain {
         self.linked().max_by_key(|file| file.to)
     }
 
-    /// Returns the change file from whose end the backup command resumes the chain. It is the file that reaches furthest before
-    /// any gap, among those for which `ChangeFile::is_final` holds.
+    /// Returns the change file from whose end the backup command resumes the chain. That is the furthest file before any gap,
+    /// not counting provisional files and the seal (see `ChangeFile::is_final`).
     pub fn last_final(&self) -> Option<&ChangeFile> {
         self.linked().filter(|file| file.is_final()).max_by_key(|file| file.to)
     }
@@ -87,10 +87,11 @@ impl Chain {
     }
 
     /// Whether this chain lacks its full backup, but can be ignored without reporting a fault. That is so if an earlier chain in
-    /// `all` reaches about as far. If this chain seems to have been interrupted soon after its start, a later chain suffices
-    /// too.
+    /// `all` has its full backup and reaches about as far. If the backup command seems to have stopped soon after starting this
+    /// chain, a later chain suffices too.
     pub(super) fn is_dispensable(&self, all: &[Self]) -> bool {
-        // A chain with a seal file was not interrupted at its start, because the seal shows that its full backup had been uploaded.
+        // A seal file records the size and checksum of the full backup. If the chain has one, its full backup was uploaded, so
+        // the chain was not interrupted at its start.
         let is_short = self.seal().is_none() && self.extent().time_ms <= self.id.base.time_ms + START_MAX_MS;
         let earlier = all.partition_point(|other| other.id.base.revision <= self.id.base.revision);
         self.is_superseded(if is_short { all } else { &all[..earlier] })

@@ -35,7 +35,7 @@ const RECIPIENTS_BITS: u32 = 28;
 /// A mark stores a file's size modulo this number. It is a prime, so that the remainder changes if the file loses entire blocks.
 const SIZE_MODULUS: u64 = 16_381;
 
-/// The number of values that a mark's digest of the users, roles and clients can take.
+/// A mark stores a digest of the cluster's users, roles and clients. That digest is always below this number.
 pub const USERS_MODULUS: u64 = 4_095;
 
 fn low(number: u64, bits: u32) -> u64 {
@@ -154,13 +154,14 @@ impl Mark {
         Users { may_differ: self.field(60, 1) == Some(1), digest }
     }
 
-    /// Whether `bytes` matches the file size that this mark records. A mark of layout 1 records no size, and matches any size
-    /// except 0.
+    /// Whether `bytes` matches the file size that this mark records. A mark from release 0.1.3 (layout 1) records no size, and
+    /// matches any size except 0.
     pub fn allows_size(self, bytes: u64) -> bool {
         bytes > 0 && self.field(28 + CHECKSUM_BITS, 14).is_none_or(|size| size == bytes % SIZE_MODULUS)
     }
 
-    /// Whether `sum` matches the size and checksum that this mark records. A mark of layout 1 records neither, and matches any `sum`.
+    /// Whether `sum` matches the size and checksum that this mark records. A mark from release 0.1.3 (layout 1) records neither,
+    /// and matches any `sum`.
     pub fn allows(self, sum: Sum) -> bool {
         self.field(28, 32).is_none_or(|field| field == sum.field())
     }

@@ -24,9 +24,9 @@ use crate::progress::byte_bar;
 use crate::scratch::{Run, RunReader, RunWriter, Scratch};
 use crate::sort::{SORT_BUFFER_BYTES, Sorted, Sorter};
 
-/// Maximum number of change files after the restore target that are searched for the leases' times to live. Those are in a
-/// file's catalog, its record of all leases, users and roles. One file is not enough, because during a failover each writer
-/// stores one file without a catalog.
+/// Maximum number of change files after the restore target to search for the leases' times to live. The search needs a file with
+/// a catalog (a list of all leases, users and roles). One file is not enough, because during a failover each running backup
+/// command stores one file without a catalog.
 const LOOK_AHEAD_MAX_COUNT: usize = 4;
 
 /// How much of the restored state the caller needs.
@@ -93,7 +93,8 @@ impl Merged {
             lease.ttl_s = UNRECORDED_LEASE_TTL_S;
             unrecorded_leases += 1;
         }
-        // A restored cluster must not continue counting from this backup's revision, because clients may have seen later revisions.
+        // Mark the backup so that a restored cluster does not continue numbering revisions from this backup's revision. Clients
+        // may already have seen later revisions.
         catalog.keeps_revisions = false;
         let origin = BackupOrigin { created_ms: replay.at.time_ms, ..header.origin };
         let header = BackupHeader { origin, revision: replay.at.revision, keys: rows.records };
@@ -126,9 +127,12 @@ fn next_leases(directory: &mut Directory, chain: &Chain, stop: Stop) -> Option<V
     })
 }
 
-/// Returns the leases to restore, ordered by ID. They are those in `used`, which restored keys are attached to, and those in
-/// `recorded`, the chain's last list of leases up to the restore target. `later` is a list from after the target, and only
-/// supplies times to live. An unknown time to live is 0.
+/// Returns the leases to restore, ordered by ID: those in `used` and those in `recorded`. A lease whose time to live is unknown
+/// gets 0.
+///
+/// - `used` has the leases that restored keys are attached to.
+/// - `recorded` is the chain's last list of leases up to the restore target.
+/// - `later` is a list from after the target. It only supplies times to live.
 fn leases(mut used: BTreeMap<i64, u64>, recorded: &[BackupLease], later: &[BackupLease]) -> Vec<BackupLease> {
     for lease in recorded {
         // Stop adding recorded leases at the cluster's lease limit. They were recorded a little earlier than the keys, so

@@ -20,14 +20,15 @@ const TIME: &str = "%Y%m%dT%H%M%S%3fZ";
 const ENCRYPTED: &str = ".age";
 const CLUSTER_ID_CHARS: usize = 36;
 
-/// A chain's full backup, as a listing shows it.
+/// What a directory listing shows about the full backup that a backup chain starts with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Base {
     pub is_encrypted: bool,
     pub bytes: u64,
 }
 
-/// What a change file's name and size say about it. Sorting puts each file after the one that it continues.
+/// Describes a change file of a backup chain, using only the file's name and size. These values sort by start position, so each
+/// file comes after the file that it continues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ChangeFile {
     pub from: Position,
@@ -38,8 +39,10 @@ pub struct ChangeFile {
 }
 
 impl ChangeFile {
-    /// Whether the backup command may continue the chain from the end of this file. It may not from a provisional file, whose
-    /// changes a later file repeats, or from a seal, which has no changes.
+    /// Whether the backup command may append the next change file at the end of this one. It is false for two kinds of file:
+    ///
+    /// - A provisional file, whose changes a later file will repeat.
+    /// - A seal, which only describes the chain's full backup and has no changes.
     pub fn is_final(&self) -> bool {
         matches!(self.mark.kind(), Kind::Timed | Kind::Untimed)
     }
@@ -56,7 +59,7 @@ pub(super) enum Entry {
     Changes(ChangeFile),
 }
 
-/// The name of a chain, with which the names of its files begin.
+/// Returns the name of a backup chain. The names of all its files begin with this name.
 pub fn stem(chain: ChainId) -> String {
     format!("{PREFIX}{}-{}-{:08x}", chain.cluster_id, position(chain.base), chain.tag)
 }

@@ -51,8 +51,8 @@ pub(super) struct Replay {
     reached: Position,
     /// The position to which the changes are replayed so far. Unlike `reached`, it is never past the target.
     pub(super) at: Position,
-    /// The highest revision of which any change was applied. It is ahead of `at` if the change's file then proved corrupt, so
-    /// that the revision may be applied only in part.
+    /// The highest revision from which any change was applied. It is ahead of `at` if a file proved corrupt after some of its
+    /// changes were applied. This revision may then be applied only in part.
     begun: Revision,
     pub(super) catalogs: Catalogs,
     /// What was wrong with the first file that the replay had to skip, if any.

@@ -40,8 +40,8 @@ impl Target {
         }
     }
 
-    /// Whether the position `at` is at or after the target. `end` is the position of the newest state, which is what the target
-    /// `End` means.
+    /// Whether the position `at` is at or after this target. `end` is the position of the newest state, and is used only if the
+    /// target is `End`.
     pub(super) fn is_reached(self, at: Position, end: Position) -> bool {
         match self {
             Self::End => at >= end,

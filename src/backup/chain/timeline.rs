@@ -1,11 +1,12 @@
-//! Computes which times the backup chains of one cluster can restore, and the holes between those times. It uses only the names
-//! of the chains' files.
+//! Computes which times the backup chains of one cluster can restore, and the holes (the periods that they cannot restore). It
+//! uses only the names of the chains' files.
 //!
 //! # Invariants
+//!
 //! - A time can be restored only in two cases. Either it is covered by a file that records the times of its changes. Or it lies
 //!   between two chains, and the second begins at the revision at which the first ends.
-//! - A file that covers an unusually long time may mean that its writer paused, or that the clock jumped. Such a file counts
-//!   only if no other file's times contradict it.
+//! - If a file covers an unusually long period, the backup command may have paused, or the clock may have jumped. Such a file is
+//!   used only if no other file's times contradict it.
 
 use aspen_model::clock::whole_second_ms;
 use aspen_store::copies::backup::{ChainId, Position};
@@ -61,16 +62,17 @@ impl Span<'_> {
     }
 }
 
-/// Whether the cluster had the same users at the end of `chain` and at the start of `next`, judging by the digests in the file
-/// names. It is also true if `chain` was written by release 0.1.3, whose names have no such digest.
+/// Whether the cluster had the same users at the end of `chain` and at the start of `next`. It compares the digests of the users
+/// that change files have in their names. Returns true if `chain` was written by release 0.1.3, whose file names have no such
+/// digest.
 pub(super) fn keeps_users(chain: &Chain, next: &Chain) -> bool {
     let (last, first) = (chain.last_final(), next.changes.iter().find(|file| file.is_final()));
     let digests = [last, first].map(|file| file.and_then(|file| file.mark.users().digest));
     digests[0] == digests[1] || last.is_some_and(|file| file.mark.is_of_layout_1())
 }
 
-/// A period that cannot be restored. It begins just after the time of `from`, and includes the time of `to`. The times outside
-/// it can be restored, unless they are in another hole.
+/// A period to which the backup chains cannot restore the cluster. It begins just after the time of `from`, and includes the
+/// time of `to`. The times outside it can be restored, unless they are in another hole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hole {
     /// The chain in which the hole begins, or after whose end it begins.
@@ -80,8 +82,8 @@ pub struct Hole {
     pub why: Why,
 }
 
-/// The periods that the chains cover, ordered by their start times. It leaves out change files that a missing file separates
-/// from their chain's full backup.
+/// The periods that the backup chains cover, ordered by start time. If a chain has a missing file, the change files after that
+/// gap are left out.
 pub(super) struct Timeline<'c>(Vec<Span<'c>>);
 
 impl<'c> Timeline<'c> {
@@ -106,7 +108,7 @@ impl<'c> Timeline<'c> {
         Self(spans)
     }
 
-    /// Returns the spans that contain this time, including spans that cannot be restored.
+    /// Returns the spans (periods that a backup chain covers) that contain `time_ms`, including spans that cannot be restored.
     pub(super) fn at(&self, time_ms: u64) -> impl Iterator<Item = &Span<'c>> {
         self.0.iter().filter(move |span| span.from.time_ms < time_ms && time_ms <= span.to.time_ms)
     }
@@ -119,8 +121,8 @@ impl<'c> Timeline<'c> {
         (before.max_by_key(|at| at.time_ms), after)
     }
 
-    /// Returns the periods that no usable span covers. `is_usable` says which spans count. A period is left out unless a
-    /// full-second time, such as 12:00:01.000, falls within it.
+    /// Returns the gaps between the spans (periods that a backup chain covers) for which `is_usable` returns true. A gap is
+    /// reported only if a full-second time, such as 12:00:01.000, falls within it.
     fn gaps(&self, is_usable: impl Fn(&Span<'_>) -> bool) -> Vec<Hole> {
         let Some(last) = self.0.iter().max_by_key(|span| span.to.time_ms) else { return Vec::new() };
         let end = Span { from: last.to, ..*last };

@@ -20,7 +20,7 @@ use crate::error::Error;
 use crate::error::chain::{ChainError, Fault, Why, time};
 use crate::progress::Notes;
 
-/// Returns the newest revision before a time, according to the chains that `path` names.
+/// Returns the last revision that the cluster wrote before `time_ms`, according to the backup chains at `path`.
 pub fn revision_at(path: &Path, access: &Access, time_ms: u64, notes: Notes<'_>) -> Result<Revision, Error> {
     let (mut directory, chains) = Directory::of_one_cluster(path, access)?;
     Target::Time(time_ms).begun(&chains)?;
@@ -85,9 +85,9 @@ fn search(
     let mut is_of_receipt = false;
     while let Some(row) = reader.next_row().map_err(|error| change_error(&path, error))? {
         let ChangeRow::Revision(at) = row else { continue };
-        // Detect times that say when the backup command received a change, instead of when the cluster wrote it. A time from the
-        // cluster's log is a whole second, unless the command raised it to 1 ms after the file's start. Any other time is a time
-        // of receipt.
+        // Detect times that say when the backup command received a change, instead of when the cluster wrote it. A write time
+        // from the cluster's log is a whole second, unless the command raised it to 1 ms after the file's start time. So any
+        // other time must be a time of receipt.
         is_of_receipt |= !at.time_ms.is_multiple_of(SECOND_MS) && at.time_ms != file.from.time_ms + 1;
         if at.time_ms < time_ms {
             revision = at.revision;

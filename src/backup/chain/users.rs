@@ -16,11 +16,12 @@ pub(super) struct Catalogs {
     /// The newest catalog (the list of leases, users, roles and clients) at or before the restore target.
     pub(super) newest: BackupCatalog,
     at: Position,
-    /// What the file names say about the users in `newest`. It comes from the name of the file that holds that catalog. A full
-    /// backup's name has no digest of users, so its digest comes from the change file that follows it.
+    /// What the chain's file names record about the users in the catalog `newest`, such as their digest. It is taken from the
+    /// name of the file that holds that catalog. If that file is the full backup, whose name has no digest, the digest is taken
+    /// from the first change file.
     users: Users,
-    /// The leases from a catalog that is too late to be used for the restore target. It is normally the catalog at the end of
-    /// the file that contains the target.
+    /// The leases from a catalog (a list of all leases, users and roles) that may be newer than the restore target. The restore
+    /// takes only their times to live. Normally, that catalog is at the end of the change file that contains the target.
     pub(super) later_leases: Option<Vec<BackupLease>>,
     /// The digests of the users at the restore target. Each comes from a change file that covers the target, and during which
     /// the users did not change.
@@ -64,8 +65,8 @@ impl Catalogs {
             self.last_known = self.last_known.max(file.to);
         }
         let Some(mut catalog) = catalog else { return };
-        // If a file's name says that the users are unknown, its catalog was read some time after its last revision. Such a
-        // catalog is used only to restore the newest state, for which there is no better catalog.
+        // If a file's name marks its users as unknown, the file's catalog was fetched some time after the file's last revision.
+        // Use such a catalog only when restoring the newest state, for which there is no better one.
         let is_late = users == Users::UNKNOWN;
         if !self.stop.includes(file.to) || (is_late && self.stop.target != Target::End) {
             self.later_leases = Some(catalog.leases);
@@ -78,8 +79,9 @@ impl Catalogs {
     /// Whether it is certain that the users in `newest` are those that the cluster had at the target.
     pub(super) fn are_certain(&self) -> bool {
         let is_exact = self.at.revision == self.stop.revision && !matches!(self.stop.target, Target::Time(_));
-        // A file that covers the target counts only if its digest of users matches that of `newest`. The users could have
-        // changed in a lost file, and its catalog is then missing even if other files have all its changes.
+        // A change file that covers the target proves the users only if its digest of users matches the digest for `newest`.
+        // Otherwise, the users may have changed in a file that was lost. That file's catalog is then missing, even if other
+        // files have all of its key changes.
         let is_same = |digest: &Option<u64>| digest.is_none() || *digest == self.users.digest;
         self.users != Users::UNKNOWN && (is_exact || self.stable_digests.iter().any(is_same))
     }

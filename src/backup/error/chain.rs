@@ -129,8 +129,8 @@ fn and_next(next: Option<Position>) -> String {
     next.map(|next| format!(", and the next one is {}", describe(first(next)))).unwrap_or_default()
 }
 
-/// Returns the earliest position that `--at` can restore from a chain whose full backup is at `base`. That is `base` with its
-/// time advanced to the next whole second.
+/// Returns the earliest position that `--at` can restore from a backup chain whose full backup is at `base`. The result has the
+/// revision of `base`, and the first whole second after the time of `base`.
 pub fn first(base: Position) -> Position {
     Position { time_ms: (base.time_ms + 1).next_multiple_of(1000), ..base }
 }

@@ -26,7 +26,7 @@ pub(super) struct Reading {
 }
 
 impl Reading {
-    /// The earliest time that the member's clock can show at the local `instant`, judging by this reading.
+    /// Returns a lower bound on the time that the member's clock shows at the local `instant`, extrapolated from this reading.
     fn min_ms_at(self, instant: Instant) -> u64 {
         continued(self.ms, self.received, instant)
     }
@@ -66,7 +66,7 @@ pub(super) struct Clock {
     trusted: Reading,
     /// The first of the recent readings that contradict `trusted` but agree with each other.
     doubted: Option<Reading>,
-    /// How the last reading relates to the trusted one.
+    /// Whether the last clock reading agreed with the trusted reading, was ahead of it or behind it, or confirmed a clock jump.
     pub(super) trend: Trend,
 }
 
@@ -80,13 +80,14 @@ impl Clock {
         self.trusted.max_ms_at(instant)
     }
 
-    /// Whether the last reading is trusted.
+    /// Whether the last reading of the cluster's clock is trusted. It is false while readings show a clock jump that is not
+    /// confirmed yet.
     pub(super) fn is_certain(self) -> bool {
         self.doubted.is_none()
     }
 
-    /// Returns `revision` together with a time at which it was the cluster's newest revision. `reading` must be the last clock
-    /// reading, taken together with `revision`. Its time is used if it is trusted. Otherwise, the time is estimated from the
+    /// Pairs `revision` with a time at which it was the cluster's newest revision. `reading` must be the last clock reading,
+    /// taken together with `revision`. If that reading is trusted, its time is used. Otherwise, the time is estimated from the
     /// last trusted reading.
     pub(super) fn position(self, revision: Revision, reading: Reading) -> Position {
         Position { revision, time_ms: if self.is_certain() { reading.ms } else { self.ms_at(reading.sent) } }

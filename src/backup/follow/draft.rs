@@ -1,4 +1,4 @@
-//! The planned content of the next change file, and its encoding.
+//! Defines `Draft`, the plan for a backup chain's next change file, and encodes that file.
 
 use std::collections::VecDeque;
 use std::io;
@@ -48,8 +48,8 @@ impl Draft {
         }
     }
 
-    /// Whether the file has something new to record: a revision, changed leases or users, or the end of a period with unknown
-    /// times. Otherwise, it would only show that nothing has changed.
+    /// Whether the planned change file has something new to record. That is a new revision, changed leases or users, or the end
+    /// of a period in which write times are unknown. A file without any of those would only show that nothing has changed.
     pub(super) fn has_content(&self) -> bool {
         let ends_hole = self.kind == Kind::Untimed && !self.ends_in_hole;
         self.to.revision > self.from.revision || (self.is_complete && (self.catalog.is_some() || ends_hole))

@@ -25,8 +25,9 @@ use crate::retention;
 /// cluster, an instance writes a file each minute.
 const ACTIVE_MS: u64 = 5 * 60_000;
 
-/// Some recent chains are spared from deletion although `--keep` does not cover them. At most `--keep` plus this many are
-/// spared. Each restore of the cluster starts a new chain early, so without them, the kept chains would cover a shorter period.
+/// Limits how many recent chains are spared from deletion, on top of the chains that `--keep` keeps. The limit is `--keep` plus
+/// this number. Recent chains are spared because each restore of the cluster starts a new chain early, so the kept chains alone
+/// would cover a shorter period.
 const SPARED_EXTRA_COUNT: usize = 2;
 
 /// The command warns if the chains in a directory have more change files than this. Listing a directory on S3 fails at twice
@@ -52,7 +53,8 @@ pub(super) async fn apply(job: &Job<'_>, current: ChainId, end: Position) -> Res
         return Ok(());
     }
     for chain in expired {
-        // A chain that is locked against deletion must not prevent the deletion of the others.
+        // Go on after an error, so that one chain that cannot be deleted, for example a locked one, does not prevent the
+        // deletion of the others.
         match retention::delete(&job.settings.directory, chain.names()).await {
             Ok(()) => {
                 files -= chain.changes.len();
@@ -83,8 +85,8 @@ pub(super) fn expired<'c>(
     end: Position,
 ) -> Vec<&'c Chain> {
     let Rule { keep: Some(keep), full_every, recipients, is_sound } = *rule else { return Vec::new() };
-    // Delete nothing unless the current chain is intact up to `end`. The chain grows while the directory is listed, so the
-    // listing may lack its later files.
+    // Delete nothing unless the listing shows the current chain intact up to `end`. Files after `end` are not required, because
+    // the chain grows while the directory is listed, so the listing may lack them.
     if !chains.iter().any(|chain| chain.id == current && is_sound(chain) && chain.end() >= end) {
         return Vec::new();
     }
@@ -92,8 +94,8 @@ pub(super) fn expired<'c>(
     let complete = chains.iter().rev().filter(is_older).filter(|chain| is_sound(chain));
     let mut kept = std::iter::once(current).chain(complete.map(|chain| chain.id));
     let Some(oldest_kept) = kept.nth(keep as usize - 1) else { return Vec::new() };
-    // Keep a chain if another instance of the command is still writing it, and cannot switch to the current chain. An instance
-    // cannot switch while it uploads its full backup, or if it encrypts to other keys.
+    // Keep an old chain if another instance of the command is still writing it and cannot switch to the current chain. That is
+    // so while the instance is uploading the old chain's full backup, or if it uses other encryption keys.
     let is_in_use = |chain: &Chain| {
         chain.changes.iter().max_by_key(|file| file.to).is_some_and(|last| {
             let is_apart = chain.base.is_none() || !chain.has_recipients(recipients);

@@ -13,8 +13,8 @@ use aspen_client::{Changes, ClientError, KvClient, Watch};
 use aspen_model::{Event, KeyRange, Revision};
 use tokio::time::{Instant, timeout_at};
 
-/// Once the changes that are not stored yet reach this size, a file is written early. Until it is stored, no more changes are
-/// received, and they wait in the cluster's history.
+/// Maximum size of the buffered changes that are not stored yet. At this size, a change file is written early. Until that file
+/// is stored, no more changes are read from the watch, and new changes wait in the cluster's history.
 const PENDING_MAX_BYTES: usize = 8 * 1024 * 1024;
 
 /// The initial stall timeout: how long to wait for the watch to deliver changes that the cluster is known to have. If nothing

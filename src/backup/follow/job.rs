@@ -1,5 +1,5 @@
-//! The settings and state that all chains of one `aspen backup --follow` share. While the full backup of a new chain is
-//! uploaded, the old and the new chain are both being written.
+//! The settings and state of one run of `aspen backup --follow`, shared by all backup chains that it writes. It writes two
+//! chains at once, the old and the new one, while the new chain's full backup is being uploaded.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -22,8 +22,8 @@ use crate::encryption::Recipients;
 use crate::error::Error;
 use crate::error::storage::{Cause, StorageError};
 
-/// Limits of the pause between two full backups. The pause doubles from the minimum to the maximum while full
-/// backups keep being needed.
+/// Minimum and maximum pause between the starts of two full backups. While full backups are needed in quick succession, the
+/// pause doubles each time, up to the maximum.
 const FULL_PAUSE_MIN: Duration = Duration::from_millis(500);
 const FULL_PAUSE_MAX: Duration = Duration::from_secs(120);
 
@@ -36,7 +36,7 @@ pub struct Settings<'s> {
     pub format: aspen_client::BackupFormat,
     pub keep: Option<u32>,
     pub full_every: Duration,
-    /// Whether to start a chain even if one can be resumed.
+    /// Whether to start a new backup chain, even if an existing one can be resumed.
     pub new_chain: bool,
     pub output: &'s dyn Fn(Line<'_>),
 }
@@ -133,9 +133,9 @@ impl<'j> Job<'j> {
         Ok(file)
     }
 
-    /// Whether the command retries after this error, instead of exiting. It exits if the store refuses the credentials, because
-    /// it reads them only once, so a retry cannot help. Once a file has been stored, the arguments are known to be right, so any
-    /// other failure of the store is retried as a temporary outage.
+    /// Whether the command retries after this error, instead of exiting. It exits if the backup storage refuses the credentials:
+    /// they are read only once, so a retry cannot help. Once a file has been stored, the command's arguments are known to be
+    /// right, so other storage failures are retried as temporary outages.
     pub(super) fn outlasts(&self, error: &Error) -> bool {
         match error {
             Error::Client(error @ ClientError::OtherCluster { .. }) => error.is_outage(),

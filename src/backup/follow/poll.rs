@@ -24,7 +24,8 @@ pub(super) struct Poll {
     pub(super) revision: Revision,
     /// When each revision was written. It is `None` below cluster version 4, where the log records no times.
     pub(super) times: Option<RevisionTimesForm>,
-    /// The leases, users, roles and clients. A node of release 0.1.2 serves no catalog.
+    /// The cluster's leases, users, roles and clients. It is `None` if the poll was answered by a node of release 0.1.2, which
+    /// does not serve them.
     pub(super) catalog: Option<Catalog>,
     /// A counter of the changes to users, roles and clients. Comparing two counts also reveals a change that was later reverted,
     /// which comparing two catalogs would miss.
@@ -32,15 +33,17 @@ pub(super) struct Poll {
 }
 
 impl Poll {
-    /// Returns when a revision was written. The cluster has no time for one that is compacted, or was written
-    /// below cluster version 4.
+    /// Returns when `revision` was written. Returns `None` if the poll has no time for it, for example because it is compacted
+    /// or was written below cluster version 4.
     pub(super) fn time_ms(&self, revision: Revision) -> Option<u64> {
         self.times.as_ref()?.time_ms(revision)
     }
 
-    /// Returns the revision up to which changes can be stored with this poll. Normally, that is the cluster's revision. If the
-    /// node truncated the list of revision times, it is the last revision in that list. A truncated list with only one span of
-    /// revisions sets no limit: that span may be stored already, so the chain could not advance.
+    /// Returns the highest revision that can be stored in the backup chain using this poll's results. Normally, that is the
+    /// cluster's current revision. If the node truncated its list of revision times, it is the last revision in that list.
+    ///
+    /// A truncated list with only one entry (a range of revisions) is not used as a limit. That range may be stored already, and
+    /// the chain could then never advance.
     pub(super) fn reach(&self) -> Revision {
         let cut = self
             .times

@@ -32,7 +32,7 @@ const LIST_PAUSE_MAX_MS: u64 = 40_000;
 /// only after a delay.
 const CONFIRM_PAUSE_MS: u64 = 3_000;
 
-/// The rate at which files are read.
+/// Maximum rate at which the scrub (the background check of a backup chain) reads the stored files.
 const READ_BYTES_PER_S: f64 = 4.0 * 1024.0 * 1024.0;
 
 /// Pause after reading each file of the chain.
@@ -47,7 +47,7 @@ const PASS_PAUSE_MAX: Duration = Duration::from_secs(12 * 3_600);
 /// Longest pause before the scrub looks for newly stored files and verifies them.
 const NEW_FILES_PAUSE_MAX: Duration = Duration::from_secs(600);
 
-/// A fault, and the last position that can be restored in spite of it.
+/// Why a backup chain is broken, and the last position, if any, to which it can still be restored.
 pub(super) type Break = (End, Option<Position>);
 
 /// Checks the stored files of chain `id` until it finds a fault, and returns that fault. `end` is the position up to which the
@@ -127,7 +127,8 @@ pub(super) async fn is_readable(job: &Job<'_>, chain: &Chain) -> Result<bool, St
 }
 
 /// Reads a change file, and compares it with the size and checksum in its name. If `file` is the chain's seal, the full backup
-/// is read instead, because the seal's name describes that backup. A fault is returned, and the chain is recorded as broken.
+/// is read instead, because the seal's name describes that backup. If the file is corrupt or archived, records the chain as
+/// broken and returns the fault.
 async fn verify(
     job: &Job<'_>,
     chain: &Chain,

@@ -2,13 +2,14 @@
 //!
 //! # Invariants
 //!
-//! - From cluster version 4 on, each revision is stored with its time from the cluster's log, or else in a file that is marked
-//!   as having no times.
+//! - From cluster version 4 on, each revision is stored with its write time from the cluster's log, or else in a file that is
+//!   marked as having no times.
 //! - A reading of the cluster's clock becomes a file's end time only if the reading is trusted, and the file has all changes up
 //!   to that time.
-//! - A file records the cluster's users as known at a position only if the polls before and after that position found the same users.
-//! - The chain's end advances only once a file is stored, so an upload may fail at any point. If a failed upload has stored its
-//!   file after all, the next file overlaps that file.
+//! - A file marks the cluster's users as known at a revision and time only if two polls of the cluster, one before and one after
+//!   that point, found the same users.
+//! - The chain's end advances only once a file is stored, so it is safe for an upload to fail at any point. If a failed upload
+//!   has stored its file after all, the next file overlaps that file.
 
 use std::collections::VecDeque;
 use std::io;
@@ -25,8 +26,8 @@ use super::poll::Poll;
 use crate::chain::mark::{Kind, USERS_MODULUS, Users, Witness};
 use crate::chain::{Chain, ChangeFile};
 
-/// A chain is ended if its end time is more than this far ahead of the cluster's clock. Times in a chain never decrease, so
-/// changes made until the clock catches up could not be restored by time.
+/// The backup command stops writing a chain if the chain's end time is more than this far ahead of the cluster's clock. Times in
+/// a chain never decrease, so changes made until the clock catches up could not be restored by time.
 const AHEAD_MAX_MS: u64 = 30_000;
 
 /// A new revision's time is accepted even if it is up to this much earlier than the chain's end time. Such a time is normal: the
@@ -67,7 +68,8 @@ pub(super) struct Tail {
     /// A digest of the cluster's users at the chain's end. It is `None` if those users are unknown, or if a later poll has found
     /// them changed.
     users: Option<u64>,
-    /// The counts of user changes that the last two polls returned, the newer one first.
+    /// The cluster's count of changes to users, roles and clients, as each of the last two polls returned it. The newer count is
+    /// first.
     polled_users: [Option<u64>; 2],
     /// The checksum of the last catalog (leases, users and roles) that was stored in the chain. An unchanged catalog is not
     /// stored again. It is cleared when the users change.
@@ -110,7 +112,8 @@ impl Tail {
         })
     }
 
-    /// The first revision whose time the next poll must ask for.
+    /// Returns the first revision whose write time the next poll of the cluster must request. Normally, it is the chain's last
+    /// revision, whose time is read again to detect a rollback.
     pub(super) fn first_to_poll(&self) -> Revision {
         self.witness.map_or(self.end.revision, |witness| witness.revision)
     }
@@ -162,8 +165,9 @@ impl Tail {
         let is_complete = turn.is_none() && revision >= poll.revision;
         let is_dated = is_complete && self.clock.is_certain();
         let reading_ms = match is_hole {
-            // The poll's revision may have been written after the member read its clock, so that reading may be too early. Use
-            // an upper bound instead: the cluster's estimated time when the reply arrived, rounded up to a second.
+            // The member may have read its clock before the polled revision was written, so the reading may be too early as the
+            // file's end time. Use an upper bound instead: the cluster's estimated time when the reply arrived, rounded up to a
+            // second.
             true => self.clock.ms_at(poll.reading.received).next_multiple_of(SECOND_MS),
             false => poll.reading.ms,
         };
@@ -207,7 +211,8 @@ impl Tail {
         if poll.times.is_none() {
             return self.clock.is_certain().then(|| self.clock.ms_at(pending.received));
         }
-        // Reject a time that is in the future. If a clock was once ahead, the cluster's log goes on recording that future time.
+        // Treat a write time that lies in the future as unknown. If a clock was once ahead, the cluster's log goes on stamping
+        // new writes with that future time.
         let latest_ms = self.clock.ms_at(poll.reading.received).saturating_add(SKEW_MAX_MS);
         let possible_ms = self.end.time_ms.saturating_sub(EARLY_MAX_MS)..=latest_ms;
         let revision = pending.changes.revision;

@@ -27,9 +27,9 @@ const ROUND_MS: u64 = 3_000;
 /// exact times. It does not wait longer, because the cluster may never answer again.
 const POLL_WAIT_MS: u64 = 4_000;
 
-/// How long after a successful poll the writer may store changes from the watch without another poll. It applies only once all
-/// changes up to that poll are stored. Later changes need a new poll, because the watch may have reconnected to a cluster that
-/// was rolled back.
+/// For this long after a successful poll, the writer may store changes from the watch even if the cluster does not answer the
+/// next poll. This applies only if all changes up to the successful poll are stored. After this time, storing needs a new poll,
+/// because the watch may have reconnected to a cluster that was rolled back.
 const FRESH_MS: u64 = 10_000;
 
 const _: () = assert!(ROUND_MS + POLL_WAIT_MS < FRESH_MS);
@@ -46,7 +46,8 @@ const CLOSE_TIMEOUT_MS: u64 = 5_000;
 
 pub(super) struct Writer {
     pub(super) tail: Tail,
-    /// A shared copy of `tail.end`. The scrub reads it to verify the stored files while this writer runs.
+    /// The position up to which the chain is stored, as a shared copy of `tail.end`. The scrub (the background check of stored
+    /// files) reads it while this writer runs.
     pub(super) end: Rc<Cell<Position>>,
     /// Whether the chain's full backup is stored. It is false while that backup is being uploaded.
     pub(super) has_base: bool,
@@ -121,7 +122,8 @@ impl Writer {
         let mut reported = None;
         loop {
             match Box::pin(self.round(job)).await {
-                // Retry temporary errors, but return the error of a full store, because the caller may be able to free some space.
+                // Retry temporary errors. But if the backup storage is full, return the error, because the caller may be able to
+                // free some space.
                 Err(Halt::Failed(error)) if job.outlasts(&error) && !error.is_full() => {
                     let code = Some(error.body().code);
                     if reported != code {

@@ -1,8 +1,9 @@
-//! Reads an object from start to end. A download that breaks off resumes where it stopped.
+//! Downloads an S3 object from start to end. An interrupted download resumes where it stopped.
 //!
-//! Readers of backups block, so the requests run on a thread with a runtime of its own.
+//! The code that reads backups uses blocking I/O, so the download runs on a separate thread with its own async runtime.
 //!
 //! # Invariants
+//!
 //! All bytes come from one version of the object, and at most `CHUNKS_AHEAD_MAX_COUNT` chunks wait in memory.
 
 use std::cell::Cell;
@@ -23,8 +24,8 @@ const CHUNKS_AHEAD_MAX_COUNT: usize = 16;
 
 /// A blocking reader of an object. Its errors wrap a [`StorageError`].
 pub struct Download {
-    /// The download thread closes this channel after the last chunk or an error. The thread exits if the
-    /// receiver is dropped.
+    /// Receives the chunks from the download thread. That thread closes the channel after the last chunk or an error, and exits
+    /// if this receiver is dropped.
     chunks: mpsc::Receiver<Result<Bytes, StorageError>>,
     chunk: Bytes,
 }

@@ -1,5 +1,5 @@
-//! `Object` names one key in an S3 bucket. It signs and sends requests for that key, and implements the small ones, whose bodies
-//! fit into memory.
+//! `Object` is a handle to one key in an S3 bucket. It signs and sends requests for that key. This file also implements the
+//! requests whose bodies fit into memory: checking for existence, deleting and listing.
 //!
 //! # Invariants
 //!
@@ -20,7 +20,7 @@ use super::settings;
 use crate::access::S3Settings;
 use crate::error::storage::{Failure, StorageError};
 
-/// Time for which a signature is valid. It is also the clock skew that stores allow.
+/// How long the signature of an S3 request is valid. It equals the clock skew that S3 stores allow.
 const SIGNATURE_VALID_S: u64 = 15 * 60;
 
 /// The most pages of one listing, enough for a million backups. The limit stops a listing that never ends.
@@ -99,7 +99,9 @@ impl Object {
         self.retry_long(verb, &Activity::begin(0), attempt).await
     }
 
-    /// Like [`Self::retry`], for a request that has a large body, or that takes the store a long time.
+    /// Like [`Self::retry`], repeats `attempt` while its failure is transient. Use it for a request that has a large body or
+    /// takes the store a long time. `activity` extends the timeout for sending the body, and restarts it when the store shows
+    /// progress.
     pub(super) async fn retry_long<T, F: Future<Output = Result<T, Failure>>>(
         &self,
         verb: &str,

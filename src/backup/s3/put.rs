@@ -11,8 +11,8 @@ use super::object::Object;
 use super::retry::Activity;
 use crate::error::storage::StorageError;
 
-/// Timeout of the first attempt, not counting the time allowed for sending the body. Each further attempt gets this much more.
-/// It is short, because a backup chain falls behind the cluster while a request hangs.
+/// Timeout of the first attempt at a PUT request, not counting the time allowed for sending the body. Each further attempt gets
+/// this many seconds more. The timeout is short, because a backup chain falls behind the cluster while an upload hangs.
 const ATTEMPT_TIMEOUT_S: u64 = 4;
 
 /// The slowest transfer rate that an attempt's timeout allows for.

@@ -28,8 +28,8 @@ pub(super) async fn success(response: Response) -> Result<Response, Failure> {
     if status.is_success() {
         return Ok(response);
     }
-    // Report the bucket's region only for the statuses that a wrong region causes. Amazon also sends this header with unrelated
-    // errors.
+    // Add the bucket's region to the error only for the HTTP statuses that a wrong region causes. Amazon also sends the region
+    // header with unrelated errors.
     let region = header(&response, BUCKET_REGION).filter(|_| matches!(status.as_u16(), 301 | 307 | 400));
     let region = region.map(shortened);
     let mut failure = refusal(status, &String::from_utf8_lossy(&body(response).await.unwrap_or_default()));
@@ -100,8 +100,8 @@ pub(super) async fn slow_document(
     })
 }
 
-/// Returns the XML element `root` of `text`, with its namespace replaced by Amazon's. `rusty_s3` requires that namespace, but
-/// some stores use another one, or none.
+/// Returns `text` from its XML element `root` on, with that element's namespace set to Amazon's S3 namespace. Returns `None` if
+/// there is no such element. `rusty_s3` requires that namespace, but some stores use another one, or none.
 fn with_namespace(text: &str, root: &str) -> Option<String> {
     let (_, content) = text.split_once(&format!("<{root}"))?.1.split_once('>')?;
     Some(format!("<{root} xmlns=\"{NAMESPACE}\">{content}"))
@@ -132,7 +132,8 @@ pub(super) fn extent(response: &Response) -> Result<(u64, u64), Failure> {
     parse().ok_or_else(|| Failure::Invalid("it does not state the object's size".to_owned()))
 }
 
-/// Awaits `wait`, which waits for a response or its next chunk. Fails with a network error after `RESPONSE_TIMEOUT_MS`.
+/// Awaits the future `wait`, and fails with a network error if it takes longer than `RESPONSE_TIMEOUT_MS`. It is used to wait
+/// for a response, or for the next chunk of one.
 pub(super) async fn in_time<T>(wait: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let waited = tokio::time::timeout(Duration::from_millis(RESPONSE_TIMEOUT_MS), wait).await;
     waited.unwrap_or_else(|_| Err(Failure::Network(format!("no data arrived for {RESPONSE_TIMEOUT_MS} ms"))))

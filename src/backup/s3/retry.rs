@@ -32,8 +32,8 @@ const BACKOFF_MIN: Duration = Duration::from_millis(250);
 /// Longest pause between two attempts.
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
-/// The slowest upload rate of one request that the timeouts allow for. It is half of the rate that a large backup needs, because
-/// two parts are uploaded at a time.
+/// The slowest upload rate that the timeouts allow for in a single request. It is half of the total rate that a large backup
+/// needs, because a multipart upload sends two parts at a time.
 const RATE_MIN_BYTES_PER_S: f64 = 256.0 * 1024.0;
 
 /// The value of `--timeout`, if given. The time limits of S3 requests are derived from it.
@@ -88,8 +88,8 @@ impl Limits {
     }
 }
 
-/// Tracks how long a request may still take. Its timeout restarts whenever the store shows progress, and is extended by the time
-/// needed to send its body.
+/// The timeout state of one S3 request. The timeout restarts whenever the store shows progress, and is extended by the time
+/// needed to send the request's body.
 pub(super) struct Activity {
     /// When the request began, or when the store last showed that it is working on it.
     last: Mutex<Instant>,

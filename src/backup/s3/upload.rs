@@ -41,8 +41,9 @@ const PARTS_SENDING_MAX_COUNT: usize = 2;
 /// fill this queue in about two minutes.
 const PARTS_QUEUED_MAX_COUNT: usize = 10;
 
-/// While the store is slow and parts are queued, the upload still accepts the backup's bytes at this rate. The node that sends
-/// the backup aborts it if a chunk cannot be sent in time. This rate drains the socket buffers fast enough to prevent that.
+/// While the S3 store is slow and parts are queued, the upload still accepts the backup's bytes at this rate. The node that
+/// sends the backup aborts the transfer if it cannot send a chunk in time. Reading at this rate drains the socket buffers fast
+/// enough to prevent that.
 const LOW_RATE_BYTES_PER_S: f64 = 512.0 * 1024.0;
 
 /// Timeout of one attempt to send a part, or to complete the upload. A store can need minutes to complete an upload.
@@ -59,7 +60,7 @@ const CONTENT_MD5: &str = "content-md5";
 
 pub struct Upload {
     shared: Arc<Shared>,
-    /// The part that is not full yet.
+    /// The buffer for the next part of the upload. It collects written bytes until it has `PART_BYTES`.
     filling: Vec<u8>,
     /// The tasks that upload the parts in flight or waiting, in order. Each task returns its part's ETag.
     queued: VecDeque<AbortOnDropHandle<Result<String, StorageError>>>,

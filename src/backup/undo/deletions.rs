@@ -23,12 +23,12 @@ impl Deletions {
         }
     }
 
-    /// Returns the rows that restore the deleted keys. `start` reads the keys as they were at the start of the window, the
-    /// examined range of revisions. Only keys that `start` selects are returned. Each row's `mod_revision` is the revision of
-    /// its deletion.
+    /// Returns the rows that restore the keys that were deleted in the examined range of revisions. `start` reads the keys as
+    /// they were at the start of that range. Only keys that `start` selects are returned. Each row's `mod_revision` is the
+    /// revision of its deletion.
     ///
-    /// A key that existed at the window's start gets the value that it had then, not its last value. A later value may already
-    /// be a step of the deletion, as when Kubernetes sets `deletionTimestamp`.
+    /// A key that existed at the start of the range gets the value that it had then, not its last value. A later value may
+    /// already be a step of the deletion, as when Kubernetes sets `deletionTimestamp`.
     ///
     /// Only the outcome of a transaction counts. If a transaction deletes a key and puts it again, the key was never deleted. If
     /// it creates a key and deletes it again, the key never existed.

@@ -5,11 +5,11 @@ use std::collections::{HashMap, HashSet};
 
 use aspen_client::{ClientError, KvClient};
 
-/// The most answers about single leases that are cached. They take about 2 MiB.
+/// Maximum number of leases whose lookup result (ended or not) is cached. A full cache takes about 2 MiB.
 const ANSWERS_MAX_COUNT: usize = 100_000;
 
 pub(super) enum Leases {
-    /// No key with a lease has been checked yet.
+    /// Nothing has been fetched from the cluster yet, because no key with a lease has been checked.
     Unknown,
     /// The IDs of all leases in the cluster, fetched once. The set is bounded, because the cluster limits the number of leases.
     Listed(HashSet<u64>),
@@ -55,7 +55,7 @@ impl Leases {
     }
 }
 
-/// Whether one lease has ended.
+/// Asks the cluster about one lease, and returns true if it no longer exists, because it has expired or was revoked.
 async fn query(client: &KvClient, lease: u64) -> Result<bool, ClientError> {
     match client.lease(lease).await {
         Ok(_) => Ok(false),

@@ -34,7 +34,7 @@ pub struct Change {
     /// The lease to restore. In a dry run, it is the lease that the key has now.
     pub lease: i64,
     /// The key's `mod_revision` in the cluster when the plan was made, or 0 if the key did not exist. The change is written only
-    /// if this still holds.
+    /// if the key still has this revision.
     pub(super) seen_revision: i64,
 }
 
@@ -87,9 +87,9 @@ impl Size {
 /// A summary of what a restore has done, or what a dry run would do. It is printed as JSON, so the field names must stay stable.
 #[derive(Default, serde::Serialize)]
 pub struct Tally {
-    /// The revision of the data that is restored. It is `None` if that data comes from a file of `aspen export`.
+    /// The revision of the data that is restored. It is `None` if that data comes from a file that `aspen export` wrote.
     pub source_revision: Option<Revision>,
-    /// The cluster's revision when the comparison began.
+    /// The cluster's revision before the restore, taken when the command began to compare the source with the cluster's keys.
     pub previous_revision: Revision,
     /// The revision of this command's last write. It equals `previous_revision` if nothing was written.
     pub revision: Revision,
@@ -130,8 +130,8 @@ pub struct Plan {
     pub selectors: Vec<Selector>,
     /// The requested keys, prefixes and patterns that match no key in the source. They are probably mistyped.
     pub unmatched: Vec<Selector>,
-    /// The keys to be changed that the user may have selected by accident: the first such key, and their count. They match only
-    /// a prefix that ends in the middle of a path segment, as `shop-test` matches `shop`.
+    /// The first key to be changed that the user may have selected by accident, and the number of such keys. Such a key matches
+    /// only a prefix that ends in the middle of a path segment, as `shop-test` matches the prefix `shop`.
     pub neighbours: Option<(Bytes, u64)>,
     /// The first key that makes an undo fail, because a later revision has written it again.
     pub refused_key: Option<Bytes>,
@@ -214,8 +214,8 @@ impl Plan {
         Ok(Self { changes: spool.finish()?, ..plan })
     }
 
-    /// Adds a change to the plan. It goes into `spool` if it will be written, or if a dry run must list it. A change that will
-    /// not be written is counted in `tally` now. The writer counts the others later.
+    /// Adds a change to the plan. If the change will be written, or a dry run must list it, it is pushed to `spool`, which sorts
+    /// by `rank`. If it will not be written, it is counted in `tally` now. Otherwise, the writer counts it later.
     fn add(&mut self, mut change: Change, rank: u64, spool: &mut Spool) -> Result<(), Error> {
         if change.action.writes() {
             self.size = self.size.with(&change);
@@ -229,8 +229,8 @@ impl Plan {
         spool.push(rank, &change.into_row())
     }
 
-    /// Counts `action` in `tally` as the final outcome for a key. If an undo has skipped the key, it is also saved to be listed
-    /// later. If that makes the undo fail, the first such key is saved in `refused_key`.
+    /// Counts `action` in `tally` as the final outcome for the key of `change`. If an undo has skipped the key, the key is also
+    /// saved to be listed later. The first skipped key that makes the undo fail is recorded in `refused_key`.
     pub(super) fn settle(&mut self, change: &Change, action: Action) -> Result<(), Error> {
         *self.tally.counts.entry(action).or_default() += 1;
         if self.rules.refuses_changed && matches!(action, Action::KeepChanged | Action::Conflict) {

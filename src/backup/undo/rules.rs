@@ -56,10 +56,11 @@ pub enum Basis {
     Deletions,
     /// A file of `aspen export`, which leaves out keys with a lease.
     Export,
-    /// A backup, compared as a full restore would apply it. A full restore replaces all keys and leases, even those that clients
-    /// write meanwhile. This variant is used only for dry runs.
+    /// The source is a backup, and the comparison shows what a full restore of it would change. A full restore replaces all keys
+    /// and leases, even those that clients write meanwhile. This variant is used only for dry runs.
     FullRestore,
-    /// The state just before these revisions, limited to the keys that they changed.
+    /// The source is the cluster's state just before these revisions, which are to be undone. Only the keys that they changed
+    /// are restored.
     Undo(Revisions),
 }
 
@@ -118,8 +119,8 @@ impl Rules {
         })
     }
 
-    /// Whether a key's old lease, which has expired or was revoked, may be granted again. That requires `lease_ttl_s` to be set.
-    /// It also requires that the key's current row, `now`, has no lease. If it has one, no client would renew the old lease.
+    /// Whether a key's old lease, which has expired or was revoked, may be granted again. That requires `lease_ttl_s` to be set,
+    /// and the key's current row, `now`, to have no lease. If the key has a lease now, no client would renew the old one.
     pub(super) fn may_grant(self, now: &KeyValue) -> bool {
         self.lease_ttl_s.is_some() && now.lease == 0
     }
@@ -141,9 +142,9 @@ impl Rules {
 /// Decides what an undo does with one key. `before` is the key's row before the undone revisions, and `now` is its current row.
 /// `last` is its last change in those revisions, which has version 0 if it is a delete.
 ///
-/// A key that has changed since `last` is left alone. A later put counts as a change even if it repeats the value, because its
-/// client relies on that value. The values are compared as well as the revisions, because a full restore can bring in another
-/// cluster's key with the same revision.
+/// A key that has changed since `last` is left alone. A later put counts as a change even if it repeats the value, because the
+/// client that sent it relies on that value. Equal revisions do not prove that the key is unchanged, so the values are compared
+/// too: a full restore from another cluster's backup can bring in a key with the same revision.
 pub(super) fn decide_undo(before: Option<&KeyValue>, last: &KeyValue, now: Option<&KeyValue>) -> Action {
     let left = (last.version != 0).then_some((last.mod_revision, content(last)));
     match (before, now) {

@@ -23,8 +23,9 @@ use super::rules::Action;
 use crate::error::Error;
 use crate::progress::key_bar;
 
-/// The restore gives up after this many transactions in a row fail without a cause that can be found afterwards. That happens,
-/// for example, if a client creates a key and deletes it again before the check.
+/// The restore gives up after this many transactions in a row fail for no visible reason. After a failure, it reads the keys and
+/// leases to find which one has changed. It finds none if, for example, a client has created a key and deleted it again before
+/// that read.
 const UNEXPLAINED_FAILURES_MAX_COUNT: usize = 20;
 
 /// The codes of the errors that a smaller transaction may avoid. `cluster_version` is among them, because a cluster at version 1
@@ -75,8 +76,9 @@ impl<'a> Writer<'a> {
     pub async fn run(mut self, mut on_split: impl FnMut(&Plan)) -> Result<Option<Bytes>, Error> {
         loop {
             let batch = self.next_batch()?;
-            // Stop when all changes are written. Also stop if a changed key makes the undo fail, but only if the undo was not
-            // split into several transactions. Nothing has been written in that case.
+            // Stop when all changes are written. Also stop if an undo must fail because a later revision has changed one of its
+            // keys, provided that the undo is a single transaction (it then has no progress bar). Nothing has been written in
+            // that case.
             if batch.is_empty() || (self.plan.refused_key.is_some() && self.bar.is_none()) {
                 self.plan.end_writes()?;
                 return Ok(self.first_too_large);
@@ -153,7 +155,8 @@ impl<'a> Writer<'a> {
         Ok(batch.iter().zip(reply.responses()).map(has_changed).collect())
     }
 
-    /// Returns for each change whether its lease has ended. First, it grants ended leases again if the restore's rules allow that.
+    /// Returns, for each change in `batch`, whether its lease has expired or was revoked. If the restore's rules set
+    /// `lease_ttl_s`, it first grants such leases again.
     async fn find_ended(&mut self, batch: &[Change]) -> Result<Vec<bool>, ClientError> {
         if let Some(ttl_s) = self.plan.rules.lease_ttl_s {
             let leases: BTreeSet<_> = batch.iter().map(|change| change.lease.cast_unsigned()).collect();
