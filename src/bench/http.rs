@@ -54,7 +54,7 @@ pub struct HttpSession {
 }
 
 impl HttpTarget {
-    /// Creates a target that spreads the load over this many connections to `nodes`. It opens no connection yet.
+    /// Creates a benchmark target that spreads the load over `connections` HTTP connections to `nodes`. It opens no connection yet.
     pub fn new(nodes: HttpNodes, connections: usize) -> Self {
         Self { nodes, connections: (0..connections).map(|_| Connection::default()).collect() }
     }

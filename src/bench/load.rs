@@ -28,8 +28,8 @@ const OPERATION_TIMEOUT_MS: u64 = 10_000;
 /// Timeout for a client to connect. It is long enough for a handshake through a relay server.
 const CONNECT_TIMEOUT_MS: u64 = 10_000;
 
-/// Limits the work of recording a client's unsent operations at the end of a run. If there are more of them than this, they are
-/// recorded in at most this many groups.
+/// At the end of a run, each client records the operations that were scheduled but never sent. This is the maximum number of
+/// steps for that. If there are more operations, each step records several at once.
 const LEFT_STEPS_MAX_COUNT: u64 = 100_000;
 
 /// The most clients of one benchmark run. Each client may have its own connection.
@@ -227,8 +227,8 @@ impl Client {
         }
     }
 
-    /// Records this client's remaining operations as not sent, because the run has ended. These are the operations scheduled
-    /// from `due` on, within the measured period. `pace` is the interval between them.
+    /// At the end of the run, records this client's remaining scheduled operations as not sent. It counts those that are
+    /// scheduled within the measured period, from `due` on. `pace` is the interval between two operations.
     fn leave(&self, due: Instant, pace: Duration, rng: &mut SmallRng, outcome: &mut Outcome) {
         let now = Instant::now();
         let mut due = due.max(self.measured_from);

@@ -144,10 +144,10 @@ pub struct Plan {
     pub seed: u64,
 }
 
-/// One operation.
+/// One request that a benchmark client sends, such as a put or a get, with its key and value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// Its kind.
+    /// The kind of operation, such as put or get.
     pub kind: Kind,
     /// The key to read or write. For a range operation, it is the start of the range.
     pub key: String,

@@ -45,7 +45,7 @@ pub struct Report {
 /// The results for one kind of operation, such as put or get.
 #[derive(Clone, Debug, Serialize)]
 pub struct KindReport {
-    /// The kind.
+    /// The kind of operation that these results are for.
     pub kind: Kind,
     /// Operations that succeeded.
     pub operations: u64,
