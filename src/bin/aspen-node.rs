@@ -26,19 +26,19 @@ use aspen_transport::ticket::node::NodeTicket;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::watch;
 
-/// On a machine with at most this many cores, all async tasks run on one thread by default. The second core is still used, by
-/// the threads that sync the log and checkpoint the state. With so few cores, waking tasks across threads costs more than
-/// parallelism gains.
+/// On a machine with at most this many cores, all async tasks run on one thread by default. With so few cores, waking tasks
+/// across threads costs more than parallelism gains. The second core is still used, by the threads that sync the Raft log and
+/// checkpoint the state.
 const ONE_THREAD_CORES_MAX_COUNT: usize = 2;
 
 const FAILED: u8 = 1;
 
-/// The exit code for invalid flags or settings, or a lost data directory. The node must not be restarted
-/// automatically.
+/// The exit code for failures that a restart cannot fix: invalid flags or settings, or a lost data directory. The service
+/// manager must not restart the node after it.
 const REFUSED: u8 = 2;
 
-/// A node that has failed can restart itself by executing this binary again. It passes its error to the new process in this
-/// environment variable, which makes that process examine the data directory.
+/// The environment variable in which a failed node passes its error to the new process, when it restarts itself by executing
+/// this binary again. If it is set, the new process checks the data directory.
 const FAILURE_VARIABLE: &str = "_ASPEN_FAILURE";
 
 fn main() -> ExitCode {
@@ -87,8 +87,8 @@ fn main() -> ExitCode {
         }
         return print_result(&if flags.print_config { loaded.render() } else { loaded.summary() });
     }
-    // Note whether all TLS files exist and are not empty. If not, they may be written later, for example by an ACME client. A
-    // TLS error then gets an exit code that allows an automatic restart.
+    // Record whether all configured TLS files exist and are not empty. A missing or empty file may still be written later, for
+    // example by an ACME client. So in that case, a TLS error gets an exit code that allows an automatic restart.
     let tls_files = [&loaded.config.tls_cert, &loaded.config.tls_key, &loaded.config.client_ca];
     let has_tls_files = tls_files
         .into_iter()
@@ -225,8 +225,8 @@ fn run(flags: Flags, settings: Loaded) -> anyhow::Result<()> {
 fn execute_again(program: &Path, failure: Option<&String>) -> std::io::Error {
     systemd::reloading();
     logging::flush();
-    // Unblock the signals if an upgrade has replaced the binary, because the new build may not expect them to be blocked. After
-    // such an upgrade, the kernel no longer reports `program` as this process's path.
+    // Unblock the signals if an upgrade has replaced the binary, because the new build may not expect to start with blocked
+    // signals. An upgrade is detected by the kernel no longer reporting `program` as this process's executable.
     if !std::env::current_exe().is_ok_and(|running| running == program) {
         Signals::unblock();
     }
