@@ -155,8 +155,10 @@ impl Globals {
 
     /// Returns the addresses from `--addr`, or by default that of the local node.
     pub(super) fn addresses(&self) -> Vec<Address> {
-        // Use `--addr` as given, except in two cases in which the address comes from the local node's settings. One is that
-        // `--addr` is absent. The other is that it names the local node without `https://`, although that node uses TLS.
+        // Use `--addr` as given, but take the address from the local node's settings in two cases:
+        //
+        // - `--addr` is absent.
+        // - `--addr` names the local node without `https://`, although that node uses TLS.
         let lacks_tls = |node: &LocalNode| self.addr.iter().all(|given| node.has_tls() && !given.has_tls());
         let Some(node) = self.local_node().filter(lacks_tls) else { return self.addr.clone() };
         match node.socket_instead_of_port() {
@@ -174,7 +176,7 @@ impl Globals {
         })
     }
 
-    /// Returns a copy of these flags in which `--addr` keeps only `address`.
+    /// Returns a copy of these flags with every address except `address` removed from `--addr`.
     pub(super) fn only(&self, address: &Address) -> Self {
         Self { addr: self.addr.iter().filter(|given| *given == address).cloned().collect(), ..self.clone() }
     }

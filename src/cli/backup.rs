@@ -1,8 +1,9 @@
 //! `aspen backup`: writes a backup to a file, an S3 object or a pipe. It also checks and lists existing backups.
 //!
 //! # Invariants
+//!
 //! - A backup gets its final name only after all of it has been checked and stored.
-//! - Only then is the backup reported to the cluster, and only then are older backups deleted.
+//! - Only then is the cluster notified that the backup succeeded, and only then are older backups deleted.
 
 mod check;
 mod exposed;
@@ -113,14 +114,14 @@ pub(super) async fn run(
         }
     };
     let path = destination.path();
-    // If printing fails, return that error only at the end, so that the backup is still reported to the cluster.
+    // If printing fails, return that error only at the end, so that the cluster is still notified that the backup succeeded.
     let printed = terminal.result(
         &BackupSummary::new(&verified, &path),
         &format!("{}: {}", path.display(), verified.describe()),
     );
     let printed = printed.and_then(|()| terminal.flush());
-    // If the backup is of an earlier revision, do not report it to the cluster. The report would wrongly clear the alert that
-    // recent backups are missing.
+    // If the backup is of an earlier revision, do not notify the cluster of it. That would wrongly clear the alert that recent
+    // backups are missing.
     if at.is_some() {
         return printed.map(|()| Exit::Done);
     }
@@ -152,7 +153,7 @@ async fn begin(
     if at.is_some() { begun.map_err(past::explain) } else { begun }
 }
 
-/// Writes a backup to the standard output. The backup is not reported to the cluster, because only the pipe's reader
+/// Writes a backup to the standard output. The cluster is not notified of a successful backup, because only the pipe's reader
 /// knows whether it was stored.
 async fn pipe(
     client: &KvClient,
@@ -208,7 +209,8 @@ async fn store(
     Ok(verified)
 }
 
-/// Reports a stored backup to the cluster, and deletes older backups. Returns how many it deleted.
+/// Notifies the cluster that a backup was stored. If `keep` is given, then deletes the cluster's older backups so that `keep`
+/// remain. Returns how many it deleted.
 async fn report_and_prune(
     client: &KvClient,
     terminal: &mut Terminal<'_>,

@@ -11,7 +11,8 @@ use tokio::time::Instant;
 use crate::error::CliError;
 use crate::output::Terminal;
 
-/// Longest wait for a new cluster to set its cluster version, which happens a moment after its first election.
+/// Longest wait for a new cluster to set its cluster version, which decides what features it may use. The cluster sets it a
+/// moment after its first election.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
 const VERSION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 

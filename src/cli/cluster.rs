@@ -31,8 +31,8 @@ pub(super) async fn status(
     } else {
         let detail = reach.complete(&status.detail);
         let lost = LostMembers::of(overview);
-        // If there is no leader and some members are unreachable, the warning about those members already gives the reason. In
-        // that case, print only the status text's first clause at the top, and move the rest below the table.
+        // If there is no leader and some members are unreachable, the warning about those members already explains why there is
+        // no leader. In that case, print only the status text's first clause at the top, and move the rest below the table.
         let is_explained = lost.is_some() && status.state == NodeState::NoLeader;
         let (headline, remarks) = detail.split_once("; ").filter(|_| is_explained).unwrap_or((&detail, ""));
         print_state(terminal, status, headline)?;
@@ -140,9 +140,8 @@ async fn voters_without(client: &KvClient, demoted: &[MemberRef]) -> Result<BTre
     let demoted = demoted.iter().map(|member| names::find(&members, member));
     let demoted = demoted.collect::<Result<BTreeSet<_>, _>>()?;
     if !demoted.is_subset(&voters) && !demoted.is_disjoint(&voters) {
-        // `demoted` has both voters and learners. The cluster refuses to demote a learner that is about to be promoted, but it
-        // checks that only in a request that demotes no voter. To trigger that check, first send a request that sets the voters
-        // to the current ones.
+        // `demoted` has both voters and learners. If a learner is about to be promoted, the cluster should refuse to demote it,
+        // but it checks this only in requests that demote no voter. So first send such a request, with the voters unchanged.
         client.set_voters(voters.clone()).await?;
     }
     Ok(&voters - &demoted)
@@ -184,8 +183,8 @@ async fn transfer_leader(
     Ok(Exit::Done)
 }
 
-/// Returns the voter to which leadership will move from `leader`, if any. That is the healthy voter with the highest
-/// `leader_priority`, provided that it exceeds the priority of `leader`. Returns `None` if the queried node cannot report the
+/// Returns the voter that will take over from `leader` because it has a higher `leader_priority`. If several healthy voters do,
+/// it is the one with the highest priority. Returns `None` if there is no such voter, or if the queried node cannot report the
 /// priorities.
 async fn preferred_to(client: &KvClient, leader: NodeId) -> Option<NodeId> {
     let members = client.diagnose().await.ok()?.members;
@@ -246,8 +245,8 @@ fn client_address(member: &Member) -> Option<String> {
     if !listens.ip().is_unspecified() {
         return Some(listens.to_string());
     }
-    // Consider only the addresses that the listener serves. A socket on `[::]` accepts IPv4 too, but one on `0.0.0.0` does not
-    // accept IPv6.
+    // Consider only the member's addresses on which its HTTP listener accepts connections. A socket on `[::]` accepts IPv4 too,
+    // but one on `0.0.0.0` does not accept IPv6.
     let served = member.addresses.iter().map(SocketAddr::ip).filter(|ip| ip.is_ipv4() || listens.is_ipv6());
     Some(match served.min_by_key(IpAddr::is_loopback) {
         Some(ip) => SocketAddr::new(ip, listens.port()).to_string(),

@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //!
-//! Each printed line begins with a diff marker such as `+` or `-`. Its text is escaped even if the output is a pipe, because
-//! piped output often ends up in a log. So a line of a value cannot be mistaken for a line that names a key.
+//! A printed line of a value cannot be mistaken for a line that names a key, because it begins with a diff marker such as `+` or
+//! `-` and its text is escaped. The text is escaped even if the output is a pipe, because piped output often ends up in a log.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,5 @@
-//! `aspen doctor`: prints a node's diagnosis of its cluster.
+//! `aspen doctor`: asks a node to diagnose the cluster, and prints the result, such as whether the cluster survives the loss of
+//! any one member.
 
 use aspen_client::KvClient;
 use aspen_client::printable;

@@ -23,7 +23,7 @@ use crate::kv::{bytes, read_input};
 use crate::output::{Terminal, readable};
 use crate::password::SHELL_VARIABLE;
 
-/// If a key ends in an extension of at most this length, such as `properties`, the file that the editor opens gets that extension too.
+/// Maximum length of a key's file extension, such as `properties`, that is copied to the name of the file that the editor opens.
 const EXTENSION_BYTES: usize = 16;
 
 pub(super) async fn run(
@@ -62,7 +62,8 @@ fn write_draft(old: &KeyValue) -> io::Result<(TempDir, PathBuf)> {
         .prefix("aspen-edit-")
         .permissions(Permissions::from_mode(0o700))
         .tempdir()?;
-    // Give the file the key's extension, because editors choose their syntax highlighting by it.
+    // If the key ends in a file extension such as `.json`, give the file the same one, because editors choose their syntax
+    // highlighting by it.
     let key = PathBuf::from(readable(&old.key));
     let extension = key.extension().filter(|extension| extension.len() <= EXTENSION_BYTES);
     let path = dir.path().join("value").with_extension(extension.unwrap_or_default());

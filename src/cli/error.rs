@@ -131,8 +131,8 @@ pub(super) enum CliError {
     AmbiguousName { wanted: String, members: String },
     #[error("a backup is binary, and standard output is a terminal")]
     BackupToTerminal,
-    /// A backup could not be written to the standard output. Other commands ignore a pipe that its reader has closed. For a
-    /// backup, that is an error too, because the backup is then incomplete.
+    /// A backup could not be written to the standard output. This includes a pipe that its reader has closed. Other commands
+    /// ignore a closed pipe, but here it leaves the backup incomplete.
     #[error("the backup is incomplete, because standard output cannot be written: {0}")]
     BackupCutOff(io::Error),
     #[error(
@@ -520,7 +520,7 @@ impl CliError {
     }
 }
 
-/// Whether `error` says that the connection was refused at the only address tried, and that address is on this machine.
+/// Whether `error` says that only one address was tried, that it is on this machine, and that it refused the connection.
 fn is_refused_locally(error: &ClientError) -> bool {
     let ClientError::Unreachable { tried, reason, outcome_unknown: None, .. } = error else { return false };
     reason.contains(&rustix::io::Errno::CONNREFUSED.to_string())

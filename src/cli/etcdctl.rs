@@ -70,7 +70,7 @@ pub(super) fn hint(arguments: &[OsString]) -> Option<String> {
 }
 
 /// Whether `aspen`'s parser rejects `command` for any reason other than an invalid argument value. An invalid value needs no
-/// hint, because clap's error explains it best.
+/// hint about `etcdctl`'s syntax, because clap's error explains it best.
 fn has_other_syntax(command: &Words) -> bool {
     command.parse::<Cli>().is_err_and(|error| error.kind() != ErrorKind::ValueValidation)
 }

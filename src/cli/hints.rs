@@ -130,10 +130,10 @@ impl Reach {
             // The user gave several addresses, but `init` takes only one. Show a placeholder, because only the user knows which
             // node to initialize.
             ["init", ..] if !several.is_empty() => [&["--addr", "NODE_ADDRESS"], &words[..]].concat(),
-            // The suggestion has the form `--addr ONE --cluster-id ID`, which confirms a cluster ID for one address. Drop that
-            // `--addr` so that the user's own address list is used, because the ID must be confirmed for all of the cluster's
-            // addresses. If the user gave no `--addr`, none is needed: the suggested command reaches the local node, as the
-            // user's command did.
+            // The suggested command has the form `--addr ONE --cluster-id ID`, which makes `aspen` remember that cluster ID for
+            // one address. Drop that `--addr` so that the user's own address list is used, because the ID must be remembered for
+            // all of the cluster's addresses. If the user gave no `--addr`, none is needed: the suggested command reaches the
+            // local node, as the user's command did.
             ["--addr", one, rest @ ..]
                 if (several.contains(one) || addresses.is_none())
                     && rest.first() == Some(&"--cluster-id") =>

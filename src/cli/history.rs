@@ -87,7 +87,7 @@ impl Listing<'_, '_> {
     async fn of_backup(&mut self, stored: &Stored<'_>, selection: Selection) -> Result<(), CliError> {
         let HistoryArgs { from, since, rev, at, .. } = *self.args;
         // A single backup, unlike a chain of backups, cannot be read at a chosen time or revision. If the user gave a time or
-        // revision anyway, pass it to `verified`, which refuses it.
+        // revision anyway, `stored.verified` returns an error.
         let source = stored.verified(self.terminal, rev.or(from), at.or(since), &selection)?;
         history::of_backup(Rows::of_backup(&source, selection)?, |event| self.add(event)).await
     }

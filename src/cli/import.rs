@@ -1,13 +1,13 @@
 //! `aspen import`: copies a running etcd as of one revision, and then mirrors its changes until the command is interrupted.
 //!
 //! The source etcd is read twice. The first pass checks that everything fits into the destination cluster. The second uploads
-//! the data like a backup that is being restored, and keeps the source's revision numbers.
+//! the data as a restore, like that of a backup, and keeps the source's revision numbers.
 //!
 //! # Invariants
 //!
-//! - The cluster gets all keys or none. The exception is a cluster that does not support such a restore, and is filled by
+//! - The destination gets all keys or none. The exception is a destination that does not support such a restore: it is filled by
 //!   ordinary writes ([`plain`]).
-//! - No key that a client has written in the cluster is overwritten.
+//! - No key that a client has written in the destination is overwritten.
 //! - Memory use does not grow with the number of keys. The import holds only one page of keys or one revision's changes, plus
 //!   the source's leases, users and roles.
 
@@ -162,8 +162,8 @@ struct Staged {
 }
 
 async fn stage(client: &KvClient, source: &SourceStore<'_>, id: RestoreId) -> Result<Staged, CliError> {
-    // Read `revision`, at which the keys are copied, before listing the leases. A lease that is granted after the listing is
-    // then newer than `revision`, so no copied key can be attached to it.
+    // The keys will be copied as of `revision`. Read it before listing the leases, so that a lease granted after the listing
+    // cannot have any of the copied keys attached.
     let revision = source.revision().await?;
     let users = Users::read(source).await?;
     let listed = source.optional(source.lease_ids().await)?.unwrap_or_else(|error| {
@@ -184,8 +184,8 @@ async fn stage(client: &KvClient, source: &SourceStore<'_>, id: RestoreId) -> Re
         for kv in page {
             let lease = kv.lease.cast_unsigned();
             if lease != 0 && !ttls_s.contains_key(&lease) {
-                // The key's lease is missing from the source's list of leases, probably because it ended after the revision that
-                // is copied.
+                // The key's lease is missing from the source's list of leases, probably because it ended after `revision`. Look
+                // up its time to live, and use the minimum if the lease has ended.
                 ttls_s.insert(lease, source.lease_ttl_s(lease).await?.unwrap_or(TTL_MIN_S));
             }
             let row = BackupRow {

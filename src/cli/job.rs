@@ -46,13 +46,13 @@ pub(super) struct Denied(i32);
 pub(super) struct Job {
     child: Child,
     /// An idle shell that detects whether a signal was sent to the job too, and not only to this process. If a signal kills the
-    /// shell, the job got it too. The shell is started after the job's command, so the command already existed when such a
-    /// signal was sent.
+    /// shell, the job got it too. The shell is started after the job's command, so that no signal can kill the shell before the
+    /// command exists.
     witness: Witness,
     /// The environment variable that identifies the job's processes, as `NAME=VALUE`.
     marker: String,
-    /// The job's processes, as found by the last search, which runs whenever a signal is handled. Keeping the list lets later
-    /// searches recognize them after their parents have exited.
+    /// The job's processes, as found by the last search of `/proc`. A search runs whenever a signal is handled. Keeping the list
+    /// lets later searches recognize these processes after their parents have exited.
     found: Vec<Process>,
     has_got_sigterm: bool,
     command_ended_at: Option<Instant>,
@@ -76,9 +76,9 @@ impl Job {
         })
     }
 
-    /// Waits for the command to exit, and returns its status. If the job was signalled, also waits for the processes that it had
-    /// at that time. Any other processes are taken for daemons that the command started on purpose, and are not waited for. This
-    /// is cancel-safe.
+    /// Waits for the command to exit, and returns its status. If the job was signalled, also waits for the descendants that were
+    /// running at that time. Does not wait for other descendants, which are assumed to be daemons that the command started on
+    /// purpose. This is cancel-safe.
     pub(super) async fn wait(&mut self) -> io::Result<ExitStatus> {
         let status = self.child.wait().await?;
         if status.signal().is_some() && self.command_ended_at.is_none() {
@@ -113,15 +113,15 @@ impl Job {
             return self.signal(signal);
         }
         self.has_got_sigterm |= signal == Signal::TERM;
-        // The sender signalled the job too, but perhaps only the processes in this process's group. The loop below signals those
-        // in other groups. For example, `timeout` moves itself to a group of its own.
+        // The signal's sender also signalled the job, but perhaps only the job's processes that share this process's group. The
+        // loop below signals those in other process groups. For example, `timeout` moves itself to a group of its own.
         let own_group = Process::read(std::process::id().cast_signed()).map(|own| own.group);
         self.found.sort_by_key(|process| process.start_time);
         for process in self.found.clone() {
             let has_missed_it = Some(process.group) != own_group;
             let is_new = Duration::from_millis(process.start_time * TICK_MS) + CATCH_DELAY_MAX > uptime;
-            // A descendant that started at about the time of the signal may be part of the job's cleanup. Give it time to finish
-            // before it is signalled.
+            // A descendant that started at about the time of the signal may be a cleanup command that the job started in
+            // response. Give it time to finish before it is signalled.
             if has_missed_it && is_new && self.child.id() != Some(process.id.cast_unsigned()) {
                 timeout_at(cleanup_until, self.wait()).await.ok();
             }
@@ -168,7 +168,8 @@ impl Job {
         }
         self.take_trees(&mut others, &mut visit, |process| Some(process.id) == command);
         self.take_trees(&mut others, &mut visit, |process| known.iter().any(|known| known.is(process)));
-        // Search for the marker variable last, because reading the environment of a stuck process can block.
+        // Search last for processes whose environment has the job's `marker` variable, because reading the environment of a
+        // stuck process can block.
         let own_start = Process::read(std::process::id().cast_signed()).map_or(0, |own| own.start_time);
         let marker = self.marker.clone();
         self.take_trees(&mut others, &mut visit, |process| {

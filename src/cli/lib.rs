@@ -97,8 +97,8 @@ async fn run_command(mut cli: Cli, known: Option<KnownClusters>, mut terminal: T
     // Remember which token file is used, to explain an error later. With `--user`, the file is ignored and its token is not sent.
     let token_file = cli.globals.token_file.clone().filter(|_| cli.globals.user.is_none());
     // `known` holds the cluster ID that was last seen at each address. Ignore it if the command contacts no node, for example if
-    // it only reads a backup. After a cluster recovery, the stored IDs may differ between the addresses. That is an error, but
-    // it must not stop such a command.
+    // it only reads a backup. After a cluster recovery, the addresses may have different stored IDs. Building the client then
+    // fails, which must not stop such a command.
     let known = known.filter(|_| cli.command.uses_addresses());
     let result = match client_for(&mut cli, known.clone(), &mut terminal).await {
         Ok(client) => dispatch(cli, &client, known.as_ref(), &mut terminal).await,

@@ -1,6 +1,6 @@
 //! Reads the settings file of the node on this machine, to find the node's client port and token.
 //!
-//! A file that cannot be read or parsed is treated as missing, because reporting it is the node's job.
+//! A file that cannot be read or parsed is treated as missing, because it is the node's job to report such errors.
 //!
 //! # Invariants
 //!
@@ -19,8 +19,8 @@ use serde::Deserialize;
 /// another file.
 const SETTINGS_FILE: &str = "/etc/aspen/aspen.toml";
 
-/// Path of the systemd credential that holds the node's token for `aspen.service`. It does not depend on where the original
-/// token file is kept. Only root can read it.
+/// Path of the systemd credential that holds the node's token for `aspen.service`. The path is the same wherever the original
+/// token file is kept. Only root can read the credential.
 const TOKEN_CREDENTIAL: &str = "/run/credentials/aspen.service/http-token";
 
 /// Largest settings file that a node accepts.

@@ -1,4 +1,4 @@
-//! `aspen lock` and `aspen elect`. Both queue for a name that only one client can hold at a time.
+//! `aspen lock` and `aspen elect`. Both wait in a queue for a named lock or leadership, which only one client can hold at a time.
 
 use std::ffi::OsStr;
 use std::ops::ControlFlow::{self, Break, Continue};
@@ -22,13 +22,13 @@ use super::outage::Outage;
 use super::output::{Terminal, cell, readable};
 use super::signals::{Caught, Signals};
 
-/// How long before the lock's lease can expire the job is killed. The margin is needed because finding the job's processes takes
-/// a moment.
+/// The user's command is killed this long before the lock's lease can expire. The margin is needed because finding the command's
+/// processes takes a moment.
 const KILL_MARGIN: Duration = Duration::from_millis(100);
 
-/// If lease renewals fail, the job is told to stop some time before the lease can expire. That time is at most the lease's time
-/// to live divided by this number. The rest of the time to live is left for renewal attempts, which may have to wait for a
-/// leader election.
+/// If lease renewals keep failing, the user's command gets SIGTERM some time before the lease can expire. That lead time is at
+/// most the lease's time to live divided by this number. The rest of the time to live is left for renewal attempts, which may
+/// have to wait for a leader election.
 const STOP_PART_OF_TTL: u32 = 4;
 
 /// Timeout for releasing a lock after a signal. It is long enough for the client to move on from an unresponsive member, and for
@@ -107,9 +107,9 @@ async fn run_locked(
             }
         };
         suspension.suspend();
-        // This process has just been resumed, and the user's shell has resumed the job too. After a long suspension, too little
-        // time is left to renew the lease, and the job may already have run without the lock. In that case, stop the job and
-        // fail, even if the job has succeeded.
+        // This process has just been resumed, and the user's shell has resumed the job too. If the suspension was so long that
+        // too little time is left to renew the lease, stop the job and fail. Do so even if the job has succeeded, because it may
+        // have run without the lock.
         if Instant::now() + stop_timeout >= guard.ends_at() {
             if Instant::now() + KILL_MARGIN >= guard.ends_at() {
                 // Another client may hold the lock by now. Kill the job at once, so that its suspended processes do not wake up
@@ -226,13 +226,13 @@ impl Claim {
         let (Self { name, value, ttl_s, wait }, began) = (self, Instant::now());
         let time_left = || wait.map_or(Duration::MAX, |wait| wait.saturating_sub(began.elapsed()));
         let holder = match client.holder(name).await {
-            // A node has answered, although it cannot serve now. So the address is right, and the command goes on to wait for
-            // the lock.
+            // A node has answered, although it cannot serve now. So the address is right: ignore the error, and go on to wait
+            // for the lock.
             Err(error @ ClientError::Refused { .. }) if error.is_unavailable() => None,
             holder => holder?,
         };
-        // Tell the user who holds the lock. Without a terminal, stay quiet, because cron mails any output of a command. The
-        // exception is a lock that an ordinary data key blocks, because that wait may never end.
+        // Tell the user who holds the lock. Without a terminal, print nothing, because cron mails any output of a command. But
+        // do print if an ordinary data key under the lock's name blocks the lock, because that wait may never end.
         if let Some(holder) = holder
             && (terminal.is_interactive || is_ordinary(&holder))
             && !terminal.is_json()

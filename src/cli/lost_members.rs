@@ -15,12 +15,13 @@ pub(super) struct LostMembers<'a> {
 
 impl<'a> LostMembers<'a> {
     /// Collects the members that the queried node cannot reach. Returns `None` if there are none. Also returns `None` if the
-    /// queried node itself takes no part in the cluster, because it then cannot judge the others.
+    /// queried node itself takes no part in the cluster, for example because it was removed or is stopping. It then cannot tell
+    /// whether the others are reachable.
     pub(super) fn of(ClusterOverview { status, nodes }: &'a ClusterOverview) -> Option<Self> {
         let view = |node_id| nodes.iter().find(|view| view.node_id == node_id);
         let vitals = view(status.node_id).and_then(|own| own.report.as_ref()?.vitals.as_ref());
-        // A node's findings are the problems that it reports about itself. If one of them keeps the node out of its cluster,
-        // `status.detail` begins with that finding's message. Check for that case.
+        // Check whether the queried node takes part in its cluster. Its `findings` are the problems that it reports about
+        // itself. If one of them keeps the node out of the cluster, `status.detail` begins with that finding's message.
         let mut findings = vitals.into_iter().flat_map(|vitals| &vitals.findings);
         let takes_part = !findings.any(|finding| status.detail.starts_with(&finding.message))
             && !matches!(status.state, NodeState::Removed | NodeState::Stopping | NodeState::WaitingForInit);

@@ -21,8 +21,8 @@ use super::output::{Terminal, time_of};
 
 pub(super) const NONE: &str = "-";
 
-/// Prints a table with one row per member, followed by the warnings that the members report. A row shows the member's own report
-/// or, if the member is unreachable, the time since when it has been.
+/// Prints a table with one row per member, followed by the warnings that the members report. A row shows the status that the
+/// member reports about itself. For an unreachable member, it shows when the member became unreachable.
 pub(super) fn print_table(terminal: &mut Terminal<'_>, overview: &ClusterOverview) -> Result<(), CliError> {
     let own = overview.nodes.iter().find(|view| view.node_id == overview.status.node_id);
     let paths = own.and_then(|own| own.report.as_ref()).map(|report| report.peers.as_slice());
@@ -216,7 +216,8 @@ fn disk_state(state: DiskState) -> &'static str {
     if state == DiskState::Well { "healthy" } else { state.as_str() }
 }
 
-/// Describes a node's disk. The line says "storage", because an in-memory node reports its memory as its disk.
+/// Formats one line about a node's disk: its health, its free and reserved space, and any fsync in progress. The line says
+/// "storage", because an in-memory node reports its memory as its disk.
 pub(super) fn disk_line(disk: &DiskStatus) -> String {
     let mut line = format!("storage {}", disk_state(disk.state));
     if let (Some(free), Some(reserve)) = (disk.free_bytes, disk.reserve_bytes) {
@@ -228,8 +229,9 @@ pub(super) fn disk_line(disk: &DiskStatus) -> String {
     line
 }
 
-/// Returns the role that a table shows for `member`. A candidate is shown as a follower. So is the listed leader if the queried
-/// node has lost its leader, because that node keeps listing the former leader until another one is elected.
+/// Returns the role that a table shows for `member`. A candidate is shown as a follower. If the queried node has lost its
+/// leader, the member that it lists as leader is also shown as a follower. A node keeps listing its former leader until another
+/// one is elected.
 pub(super) fn shown_role(status: &ClusterStatus, member: &Member) -> Role {
     listed_role(role_in(status.state, member.role))
 }

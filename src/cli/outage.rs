@@ -55,9 +55,9 @@ impl Outage {
         Ok(())
     }
 
-    /// Prints a note that a watch has lost its connection to the cluster and will resume. The note is needed because the error
-    /// with the cause comes much later, when the call fails. Prints nothing if `--timeout` was given or the outage is already
-    /// reported.
+    /// Prints a note that a watch has lost its connection to the cluster and will resume. Without the note, the user would see
+    /// nothing until the watch fails with an error, which happens much later. Prints nothing if `--timeout` was given or the
+    /// outage is already reported.
     pub(super) fn warn_of_lost_watch(&self, terminal: &mut Terminal<'_>) {
         if !self.has_timeout && self.reported.is_empty() {
             terminal.note("the watch has lost the cluster, and will resume without a gap");

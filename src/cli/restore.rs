@@ -87,8 +87,8 @@ async fn replace_all(
     Ok(Exit::Done)
 }
 
-/// Begins a restore in the cluster, and returns its ID. If the cluster already has keys, this fails unless `replace` is set, and
-/// otherwise prints how many keys will be replaced.
+/// Begins a restore in the cluster, and returns its ID. Without `replace`, this fails if the cluster already has keys. With
+/// `replace`, it prints how many keys will be replaced, if there are any.
 async fn begin(
     client: &KvClient,
     terminal: &mut Terminal<'_>,

@@ -200,8 +200,8 @@ impl Shell {
                         let line = terminal.colours.err(FAINT, hint) + "\n";
                         terminal.stderr.write_all(line.as_bytes()).ok();
                     }
-                    // These commands can exit successfully after Ctrl-C, so success does not show that the user wants to
-                    // continue. Never run the remaining pasted lines after one of them.
+                    // `lock`, `elect`, `watch` and `backup --follow` can exit successfully after Ctrl-C, so their success does
+                    // not show that the user wants to continue. Never run the remaining pasted lines after one of them.
                     let may_be_interrupted =
                         matches!(command, Some(Command::Lock(_) | Command::Elect(_) | Command::Watch(_)))
                             || matches!(&command, Some(Command::Backup(args)) if args.follow);

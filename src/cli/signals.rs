@@ -23,9 +23,9 @@ const SUSPENDING: [Signal; 2] = [Signal::TSTP, Signal::TTIN];
 #[derive(Clone, Copy)]
 pub(super) struct Caught {
     pub(super) signal: Signal,
-    /// Whether it comes from a key such as Ctrl-C. The terminal has then sent it to the whole process group.
+    /// Whether the signal was caused by a key press, such as Ctrl-C. If so, the terminal has sent it to the whole process group.
     pub(super) is_from_keyboard: bool,
-    /// Whether it would suspend this process, instead of ending it.
+    /// Whether the signal's default action is to suspend this process, instead of ending it.
     pub(super) suspends: bool,
 }
 
@@ -86,7 +86,8 @@ impl Signals {
         }
     }
 
-    /// Waits for the next signal that would end this process. This is cancel-safe.
+    /// Waits for the next signal that would end this process, and returns it. A signal such as Ctrl-Z's suspends the process as
+    /// usual, and the wait continues afterwards. This is cancel-safe.
     pub(super) async fn next(&mut self) -> Caught {
         loop {
             match self.next_of_any_kind().await {
@@ -96,7 +97,7 @@ impl Signals {
         }
     }
 
-    /// Like [`Self::next`], but also returns a signal that would suspend this process.
+    /// Like [`Self::next`], but returns a suspending signal to the caller, instead of suspending this process.
     pub(super) async fn next_of_any_kind(&mut self) -> Caught {
         let info = self.stream.next().await.expect("nothing closes the stream");
         let signal = Signal::from_named_raw(info.si_signo).expect("only named signals are caught");

@@ -1,4 +1,5 @@
-//! Opens the backup file or backup chain that a command names. A chain is opened as of the time in `--at` or the revision in `--rev`.
+//! Opens the backup file or backup chain that a command names. A chain is a full backup plus files of later changes. It is
+//! opened as of the time in `--at` or the revision in `--rev`.
 
 use std::path::Path;
 use std::time::Instant;
@@ -74,8 +75,8 @@ impl<'a> Stored<'a> {
         Target::Time(time_ms)
     }
 
-    /// Returns the revision that the user chose. The time `at` is looked up in the backup chain; without it, `rev` is returned
-    /// as it is. Returns `None` if neither is given.
+    /// Returns the revision that the user chose. If `at` is given, this looks up the revision at that time in the backup chain.
+    /// Otherwise it returns `rev`, which may be `None`.
     pub(crate) fn revision(
         &self,
         terminal: &mut Terminal<'_>,

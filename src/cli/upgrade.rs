@@ -1,4 +1,5 @@
-//! `aspen upgrade`, and what `aspen status` says about an upgrade.
+//! `aspen upgrade finalize`, which raises the cluster version. This module also builds the lines about a pending upgrade that
+//! `aspen status` prints.
 
 use aspen_client::KvClient;
 use aspen_model::{ClusterStatus, PendingUpgrade};

@@ -44,7 +44,8 @@ pub(super) fn print_with_hint(error: &clap::Error, arguments: &[OsString]) {
         .ok();
 }
 
-/// Prints the help or the error. An error has no colours if the arguments include `--json`.
+/// Prints clap's help or usage error, with any passwords and join tickets in the error hidden. An error has no colours if the
+/// arguments include `--json`.
 fn print(error: &clap::Error, arguments: &[OsString]) {
     let shown = JoinTicket::hide_in(&shown(error, arguments));
     // clap's coloured output would show the quoted values as they are, including escape sequences. So print the sanitised plain

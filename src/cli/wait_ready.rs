@@ -35,8 +35,8 @@ const POLL_INTERVAL_MS: u64 = 200;
 /// Timeout of one poll. It is longer than the node's own timeout for a read.
 const POLL_TIMEOUT_MS: u64 = 10_000;
 
-/// Timeout of the health request that fetches the reason after `/readyz` has failed. It can be short, because the node answers
-/// from memory.
+/// Timeout of the health request that asks a node why it is not ready, after `/readyz` has failed. It can be short, because the
+/// node answers from memory.
 const REASON_TIMEOUT_MS: u64 = 500;
 
 /// Maximum size of the response that is read from the readiness socket. It is enough, because the reason why a node is not ready

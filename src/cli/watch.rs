@@ -66,7 +66,8 @@ impl Line {
     }
 }
 
-/// Prints changes, or runs the command for them, until the watch is interrupted or fails.
+/// Runs `aspen watch`: prints the changes to the watched keys, or runs the user's command for them. Continues until the watch is
+/// interrupted or fails.
 pub(super) async fn watch(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
@@ -114,7 +115,7 @@ struct Watcher<'a, 't> {
 }
 
 impl Watcher<'_, '_> {
-    /// Prints each change, or runs the command for it.
+    /// Implements `aspen watch` without `--sync`: prints each change to the watched keys, or runs the user's command for it.
     async fn follow(&mut self) -> Result<Exit, CliError> {
         let args = self.args;
         let mut from = args.from.map(Revision);

@@ -71,8 +71,8 @@ pub struct ImportArgs {
     pub source_cert_key: Option<PathBuf>,
 }
 
-/// Parses the address of the etcd to import from. It refuses the path of an existing file, and any text without a colon. Such
-/// text has neither a scheme nor a port, so it is probably a file name too.
+/// Parses the address of the etcd to import from. Refuses text that is probably a file name: the path of an existing file, or
+/// any text without a colon, which has neither a scheme nor a port.
 fn source_address(text: &str) -> Result<Address, String> {
     if !text.contains(':') || Path::new(text).is_file() {
         return Err("it is no URL such as http://old:2379; to import a file, pass it with --file".to_owned());

@@ -31,7 +31,7 @@ pub struct ExportArgs {
     pub state: StateArgs,
 }
 
-/// Arguments that choose the state to read.
+/// Arguments that choose which version of the keys to read: an earlier revision or time, the node's local data, or a backup.
 #[derive(Debug, Args)]
 pub struct StateArgs {
     /// Read at this revision
@@ -48,7 +48,7 @@ pub struct StateArgs {
     pub offline: OfflineArgs,
 }
 
-/// Arguments that read a backup in place of the cluster.
+/// Arguments that make a command read from a backup instead of the cluster.
 #[derive(Debug, Args)]
 // Make the decryption and S3 flags require `--backup`. Otherwise, a user who forgot it would read the live cluster's keys, and
 // believe that they came from a backup.

@@ -15,8 +15,9 @@ use super::moment::Moment;
 #[command(group = ArgGroup::new("origin").args(["file", "at", "rev"]).multiple(true))]
 #[command(group = ArgGroup::new("start").args(["at", "rev"]))]
 #[command(group = ArgGroup::new("selection").args(["prefix", "key", "pattern"]).multiple(true).requires("origin"))]
-// Each mode of the command is a group, so that its conflicts apply to all of its flags. `requires` alone is not enough: clap
-// ignores it if the required flag conflicts with a flag that was given. A full restore would then run by mistake.
+// Put the flags of each mode (restoring selected keys, or writing to a file) in a group, so that the mode's conflicts apply to
+// all of them. `requires` alone is not enough: clap ignores it if the required flag conflicts with a flag that was given. A full
+// restore would then run by mistake.
 #[command(group = ArgGroup::new("some_keys").multiple(true).requires("selection")
     .args(["prefix", "key", "pattern", "deleted", "until", "until_rev", "grant_leases"])
     .conflicts_with_all(["users", "bump_revision", "abort"]))]

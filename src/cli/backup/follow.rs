@@ -29,8 +29,8 @@ pub(crate) async fn run(
         return Err(StorageError::FollowWithoutDirectory { path: args.file.clone() }.into());
     }
     let recipients = Recipients::read(&args.recipient, &args.recipients_file)?;
-    // Start an encryption and discard it, only to fail early if the recipients' keys cannot be used together. Otherwise, that
-    // error would appear only after waiting for the cluster.
+    // Start an encryption and discard it, only to fail early if the age public keys in `recipients` cannot be used together.
+    // Otherwise, that error would appear only after waiting for the cluster.
     Encryption::begin(&recipients)?;
     let terminal = RefCell::new(terminal);
     let settings = Settings {

@@ -12,7 +12,7 @@ use aspen_transport::ticket::node::NodeTicket;
 
 use crate::error::connect::ConnectError;
 
-/// The nodes under load. The clients are distributed over them.
+/// The nodes that the benchmark sends requests to over iroh. Its clients are assigned to them round-robin.
 #[derive(Clone)]
 pub(super) struct IrohTarget {
     endpoint: DirectEndpoint,

@@ -5,8 +5,13 @@ use std::os::unix::ffi::OsStrExt;
 
 use crate::hints::{Words, looks_like_flag};
 
-/// The commands of `etcdctl`. Each row has the command's name, the flags that `aspen` can translate or ignore, and the flags
-/// that need `etcdctl`. A flag that takes a value ends in `=`.
+/// The commands of `etcdctl`. Each row has:
+///
+/// - the command's name
+/// - the flags that `aspen` can translate or ignore
+/// - the flags for which `aspen` has no equivalent
+///
+/// A flag that takes a value ends in `=`.
 const COMMANDS: &[(&str, &str, &str)] = &[
     (
         "get",
@@ -100,7 +105,8 @@ pub(super) struct Call {
     pub(super) operands: Vec<OsString>,
     /// The words after `--` in a `watch` or `lock` command: a program to run, and its arguments.
     pub(super) program: Vec<OsString>,
-    /// The first given flag that `aspen` can neither translate nor ignore. If there is one, the command needs `etcdctl`.
+    /// The first flag on the command line that `aspen` can neither translate nor ignore. If there is one, only `etcdctl` can run
+    /// the command.
     pub(super) unsupported: Option<&'static str>,
     flags: Vec<(&'static str, Option<OsString>)>,
 }
@@ -144,7 +150,8 @@ impl Call {
             }
         }
         if matches!(name, "user add" | "user passwd") {
-            // An operand after the user's name can only be meant as the password. Drop it, so that the hint does not repeat it.
+            // An operand after the user's name can only be meant as the password. Drop it, so that the password is not printed
+            // in a suggested command.
             call.operands.truncate(1);
             call.operands.iter_mut().for_each(|user| *user = without_password(user));
         }

@@ -1,5 +1,5 @@
-//! The global flags of `aspen` and `etcdctl`, such as `--addr` and `--endpoints`. Reads them in either program's spelling, and
-//! writes them in the spelling of the program that the hint suggests.
+//! The global flags of `aspen` and `etcdctl`, such as `--addr` and `--endpoints`. Reads them from a rejected command line in
+//! either program's spelling. Then writes them into the `aspen` or `etcdctl` command that is suggested to the user instead.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -28,10 +28,10 @@ pub(super) struct Connection {
     json: bool,
     /// Whether the addresses were given as `--endpoints`.
     has_endpoints: bool,
-    /// The given global flags that only `etcdctl` supports, such as `--hex`. If there are any, the hint suggests an `etcdctl`
-    /// command that includes them.
+    /// The global flags on the command line that only `etcdctl` supports, such as `--hex`. If there are any, the user is advised
+    /// to run an `etcdctl` command that includes them.
     foreign: Words,
-    /// Messages for the hint: one for each given flag that `aspen` does not have.
+    /// Messages to print for the user: one for each flag on the command line that `aspen` does not have.
     pub(super) notes: Vec<String>,
 }
 
@@ -138,8 +138,8 @@ impl Connection {
             .flag("--user", globals.user.as_ref())
             .then(self.foreign.as_slice())
             .then(command.as_slice());
-        // `etcdctl` can log in as the user root with the node's token as the password. The token is passed in an environment
-        // variable, because an argument would be visible in the process list.
+        // If there is a token file and no `--user`, make `etcdctl` log in as root with the token as the password. Pass the token
+        // in an environment variable, because an argument would be visible in the process list.
         let token_file = globals.token_file.filter(|_| globals.user.is_none());
         let user = token_file.map(|file| format!("ETCDCTL_USER=\"root:$(head -n1 {})\" ", quoted(file)));
         Some(format!("{}{words}", user.unwrap_or_default()))

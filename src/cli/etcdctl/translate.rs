@@ -14,7 +14,7 @@ const BACKUPS: &str = "Snapshots are called backups: `aspen backup` saves or ver
 /// What the user should run to get the effect of the typed command: an `aspen` command, or `etcdctl`.
 pub(super) enum Equivalent {
     Aspen(Words),
-    /// `etcdctl`, with the command as it was typed.
+    /// `aspen` has no equivalent, so the user should run the typed command with `etcdctl`.
     Etcdctl,
 }
 

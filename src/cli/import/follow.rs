@@ -22,8 +22,8 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Signals that arrive within this time after the first interrupt are ignored as duplicates. A later signal aborts the import.
 const SAME_INTERRUPT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Interval at which the source's leases are listed and compared with the copied ones. Polling is needed because watches do not
-/// report leases. Each poll also checks that the source still responds.
+/// Interval at which the source's leases are listed and compared with their copies in the destination cluster. Polling is needed
+/// because watches do not report leases. Each poll also checks that the source still responds.
 const LEASE_SYNC_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Maximum number of attempts to write leased keys. A write is repeated if a key's lease has expired in the destination cluster.
@@ -33,7 +33,7 @@ const LEASES_TOO_SHORT: &str = "the copied leases expire faster than their keys 
 
 /// The way in which the source's changes are written to the destination cluster.
 pub(super) enum Target {
-    /// The changes are sent as further steps of the restore that made the initial copy.
+    /// The initial copy was uploaded as a restore, and each batch of later changes is sent as one more request of that restore.
     Mirror {
         id: RestoreId,
         steps: u64,
@@ -53,7 +53,7 @@ pub(super) struct Follower<'c> {
     is_partial: bool,
 }
 
-/// Copied leases that have expired or were revoked in the source.
+/// Leases that were copied to the destination cluster, and have since expired or been revoked in the source.
 #[derive(Default)]
 struct Ended {
     leases: Vec<u64>,
@@ -85,8 +85,8 @@ impl<'c> Follower<'c> {
         source.outlast_outages();
         let interrupted_twice = async {
             interrupts.next().await;
-            // The mirror may be retrying an unavailable source, and does not see `stop` while it does. Make those retries give
-            // up sooner.
+            // `self.mirror` may be retrying calls to an unavailable source, and does not check `stop` meanwhile. Make those
+            // retries give up sooner.
             source.fail_fast();
             stop.notify_one();
             // Only a later, second interrupt aborts the import. Ignore those that follow the first at once, because a launcher
@@ -156,8 +156,8 @@ impl<'c> Follower<'c> {
         self.recopy_lost_keys().await
     }
 
-    /// Compares the source's leases with the copied ones. Grants in the destination cluster those that only the source has, and
-    /// returns the copied leases that have ended in the source.
+    /// Compares the source's leases with their copies in the destination cluster, and returns the copied leases that have ended
+    /// in the source. With `Target::Mirror`, it also grants in the destination the leases that only the source has.
     async fn compare_leases(&self) -> Result<Ended, CliError> {
         // The source may refuse to list its leases. Ignore that here, because the user was already warned during the initial copy.
         let listed = self.source.optional(self.source.lease_ids().await)?.ok().map(BTreeSet::from_iter);
@@ -188,7 +188,8 @@ impl<'c> Follower<'c> {
         self.write(kvs.into_iter().map(|kv| Event { kv: Some(kv), ..Event::default() }).collect()).await
     }
 
-    /// Writes changes, after granting the leases that they need.
+    /// Writes `events` to the destination cluster, after granting there the leases that they need. Tries again if one of those
+    /// leases has expired there meanwhile.
     async fn write(&mut self, events: Vec<Event>) -> Result<(), CliError> {
         let leases = events.iter().filter_map(|event| event.kv.as_ref()).map(|kv| kv.lease.cast_unsigned());
         let leases: BTreeSet<u64> = leases.filter(|lease| *lease != 0).collect();
@@ -222,8 +223,8 @@ impl<'c> Follower<'c> {
         }
     }
 
-    /// Restores the keys of "lost" leases by copying them from the source again. A lease is lost if it ended in the destination
-    /// cluster without the import revoking it, which deleted its keys there.
+    /// Copies keys from the source again if the destination cluster deleted them because their lease was "lost". A lease is lost
+    /// if it ended in the destination although the import did not revoke it.
     pub(super) async fn recopy_lost_keys(&mut self) -> Result<(), CliError> {
         for _ in 0..ATTEMPTS_MAX_COUNT {
             let lost = self.leases.take_lost();
@@ -231,8 +232,8 @@ impl<'c> Follower<'c> {
                 return Ok(());
             }
             for lease in lost {
-                // If a key was attached to the lease or detached from it after the copied revision, the watch
-                // delivers that change later.
+                // `lease_keys` returns the lease's current keys, but each is read at the last copied revision. If a key was
+                // attached or detached since then, the watch on the source delivers that change later.
                 for key in self.source.lease_keys(lease).await? {
                     if let Some(kv) = self
                         .source

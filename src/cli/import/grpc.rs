@@ -20,8 +20,8 @@ use prost::Message;
 use tonic::codec::{DecodeBuf, Decoder};
 use tonic::{Code, Status, Streaming};
 
-/// Maximum size of a response from the source. It is enough for the largest key and value that an Aspen cluster accepts, and for
-/// a lease list with a cluster's maximum number of leases.
+/// Maximum size of a response from the source etcd. It is enough for the largest key and value that an Aspen cluster accepts,
+/// and for a list of as many leases as a cluster can hold.
 const RESPONSE_MAX_BYTES: usize = 24 * 1024 * 1024;
 
 /// Idle time after which the connection sends an HTTP/2 ping. It must not be below 5 s, because etcd disconnects a client that
@@ -75,7 +75,7 @@ impl Failure {
         }
     }
 
-    /// Classifies an error of etcd by its message, as etcd's own clients do.
+    /// Classifies an error from etcd by its text, as etcd's own clients do. Unrecognized text gives `Refused`.
     pub(super) fn of_message(message: &str) -> Self {
         if message.contains("invalid auth token") || message.contains("auth store is old") {
             Self::StaleToken(message.to_owned())
@@ -120,7 +120,8 @@ pub(super) struct Connection {
 /// The responses of a stream.
 pub(super) struct Responses<M> {
     messages: Streaming<M>,
-    /// Keeps the request side open, because etcd's proxy ends a stream whose client has closed that side.
+    /// Held only to keep the client's half of the gRPC stream open, because etcd's proxy ends a stream once the client closes
+    /// its half.
     _requests: mpsc::Sender<Sent>,
 }
 
@@ -204,9 +205,9 @@ impl Connection {
         Ok(Streaming::new_response(Protobuf(PhantomData), body, head.status, None, Some(RESPONSE_MAX_BYTES)))
     }
 
-    /// Builds the error for a connection that ended without a response, and lists the likely causes. With TLS, these include a
-    /// refused client certificate. TLS 1.3 refuses a client only after the handshake, and the connection reset can arrive before
-    /// the TLS alert that gives the reason.
+    /// Builds the error for a connection that ended without a response. Its message lists the likely causes, which with TLS
+    /// include a refused client certificate. Such a refusal can look like a plain reset: TLS 1.3 refuses a client only after the
+    /// handshake, and the reset can arrive before the TLS alert that gives the reason.
     fn unanswered(&self, cause: &str) -> Failure {
         let needed =
             if self.origin.starts_with("https:") { "another client certificate" } else { "https://" };

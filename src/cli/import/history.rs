@@ -1,7 +1,8 @@
-//! Detects that the source etcd was wiped, restored or replaced while the import was disconnected. Its changes then belong to a
-//! different history, and must not be mixed with the data that is already copied.
+//! Detects that the source etcd was wiped, restored or replaced while the import was disconnected. The source's changes then
+//! belong to a different history, and must not be mixed with the data that is already copied.
 //!
-//! Comparing cluster IDs is not enough: etcd derives the ID from its flags, so a wiped or restored etcd usually has the same one.
+//! Comparing cluster IDs is not enough: etcd derives the ID from its command-line flags, so a wiped or restored etcd usually has
+//! the same one.
 
 use std::cell::{Cell, OnceCell, RefCell};
 
@@ -45,8 +46,11 @@ impl History {
         }
     }
 
-    /// Checks that a new connection leads to the same etcd that was copied so far. The cluster ID must be the same, and the
-    /// revision must not have decreased. The newest recorded put must still be in that etcd's history, unless it was compacted.
+    /// Checks that a new connection leads to the same etcd that was copied so far:
+    ///
+    /// - The cluster ID must be the same.
+    /// - The revision must not have decreased.
+    /// - The newest put that `record` has seen must still be readable at the recorded revision, unless that revision was compacted.
     pub(super) async fn verify(&self, connection: &Connection) -> Result<(), Failure> {
         let seen = self.revision.get();
         let newest = self.newest.borrow().clone();

@@ -1,9 +1,10 @@
-//! The leases that an import has copied from the source etcd to the destination cluster.
+//! Tracks and renews the leases that an import has copied from the source etcd to the destination cluster.
 //!
 //! # Invariants
-//! A copied lease lives as long as it does in the source. The import renews it, because no application does so before the
-//! applications switch to the destination cluster. If the lease expires there anyway, it is recorded as lost, and its keys are
-//! copied again.
+//!
+//! A copied lease lives as long as the original does in the source. The import renews the copy, because applications do not
+//! until they switch to the destination cluster. If the copy expires anyway, it is recorded as lost, and its keys are copied
+//! again.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +24,7 @@ const RENEWALS_MAX_COUNT: usize = 64;
 /// How many times a lease is renewed within one time to live.
 const RENEWALS_PER_TTL: u32 = 3;
 
-/// Shortest time to live of a lease, in seconds.
+/// Minimum time to live of a copied lease, in seconds. A shorter one is raised to this.
 pub(super) const TTL_MIN_S: u64 = 2;
 
 /// Pause between two checks for leases that are due for renewal.

@@ -14,7 +14,7 @@ use super::source::SourceStore;
 use crate::error::CliError;
 
 /// Maximum number of keys in the first page, and in the retry after a page was too large. This many values fit into one
-/// response, even if each has etcd's default maximum size.
+/// response, even if each has the largest size that etcd allows by default.
 const PAGE_FIRST_KEYS: u64 = 8;
 
 /// Most keys in a page. etcd builds the entire page in memory, even if the import then drops it as too large.
@@ -23,8 +23,9 @@ const PAGE_MAX_KEYS: u64 = 1_000;
 /// Target size of a page, in bytes of keys and values. The key limit of each request is chosen to approach it.
 const PAGE_BYTES: u64 = 2 * 1024 * 1024;
 
-/// If the requested range has more keys than fit into this many pages, the next request gets a narrower range. A range may span
-/// several pages, because it is far cheaper for etcd to count a key than to read it.
+/// Limits the width of the key range that a request asks for. If a range has more keys than fit into this many pages, the next
+/// request gets a narrower one. The limit can be several pages, because etcd only counts the keys beyond the page, which is far
+/// cheaper than reading them.
 const RANGE_MAX_PAGES: u64 = 16;
 
 pub(super) struct Pages<'o> {

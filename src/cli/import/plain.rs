@@ -53,8 +53,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Builds a transaction comparison that succeeds if no other client has written `key` since this import last did. If the
-    /// import wrote the key with a lease, the comparison also succeeds when the key no longer exists.
+    /// Builds a transaction comparison that succeeds if no other client has written `key` since this import last did. The
+    /// comparison also succeeds if the key does not exist, unless the import last put it without a lease.
     fn unchanged_by_others(&self, key: &Bytes) -> Compare {
         let Written { revision, is_permanent } = self.0.get(key).copied().unwrap_or_default();
         let (result, operand) =

@@ -35,8 +35,8 @@ use crate::error::CliError;
 /// Timeout for one attempt at a call to the source, including connecting and logging in. A shorter `--timeout` overrides it.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Longest time to wait for an unavailable source during the initial copy. The destination cluster discards a restore that has
-/// been idle for twice this time.
+/// Longest time to wait for an unavailable source during the initial copy, unless `--timeout` is set. The copy is uploaded as a
+/// restore, which the destination cluster discards after it has been idle for twice this time.
 const COPY_OUTAGE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Longest time to wait for an unavailable source at the end of the import. It is short, because the applications are stopped by
@@ -46,8 +46,10 @@ const FINAL_OUTAGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause before the source is tried again. It is short compared with the restart of an etcd.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
-/// Maximum number of retries of a call whose login token was rejected, or whose error may be permanent (`Failure::Ambiguous`)
-/// although the login and history check succeeded. A token can be rejected, for example, after a change to the source's users.
+/// Maximum number of retries of a call to the source that fails in one of these ways:
+///
+/// - Its login token is rejected, for example after a change to the source's users.
+/// - The connection was set up successfully, but the call gets an error that may be permanent (`Failure::Ambiguous`).
 const REPETITIONS_MAX_COUNT: usize = 5;
 
 /// Most concurrent lookups of leases.
@@ -138,7 +140,7 @@ impl<'t> SourceStore<'t> {
     }
 
     /// Classifies the result of a call that the import can do without. If the source refused the call, the error is returned as
-    /// `Ok(Err(_))`, so the import can continue. If the source is unavailable, it is returned as `Err(_)`, which ends the
+    /// `Ok(Err(_))`, so the import can continue. If the source is unavailable, the error is returned as `Err(_)`, which ends the
     /// import.
     pub(super) fn optional<T>(&self, result: Result<T, CliError>) -> Result<Result<T, CliError>, CliError> {
         if self.unavailable_since.get().is_some() { result.map(Ok) } else { Ok(result) }
@@ -149,7 +151,8 @@ impl<'t> SourceStore<'t> {
             if connection.token.is_some() {
                 return Ok(true);
             }
-            // Authentication may be enabled even without a login token, because a client certificate can identify the user.
+            // There is no login token, so ask the source. Authentication may still be enabled, because a client certificate can
+            // identify the user.
             Ok(connection.call::<AuthStatusResponse>("Auth/AuthStatus", &AuthStatusRequest {}).await?.enabled)
         });
         status.await.unwrap_or_else(|failure| failure.to_string().contains("permission denied"))
@@ -272,9 +275,8 @@ impl<'t> SourceStore<'t> {
         }
     }
 
-    /// Handles a call that failed because the source is unavailable, by sleeping before the retry. Prints a note at the first
-    /// failure of an outage. Returns `failure` instead if the outage has exceeded `outage_timeout`, or if the source has never
-    /// answered.
+    /// Sleeps before a call to an unavailable source is retried, and prints a note at the first failure of an outage. Returns
+    /// `failure` instead if the outage has exceeded `outage_timeout`, or if the source has never answered.
     async fn pause(&self, failure: Failure, began: Instant) -> Result<(), Failure> {
         let since = self.unavailable_since.get().unwrap_or(began);
         let is_new = self.unavailable_since.replace(Some(since)).is_none();

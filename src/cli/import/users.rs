@@ -65,7 +65,7 @@ async fn read(source: &SourceStore<'_>) -> Result<BackupCatalog, CliError> {
         if key_permission.iter().any(|permission| Type::try_from(permission.perm_type).is_err()) {
             return Err(source.failed("a role has a permission of an unknown type"));
         }
-        // A permission with an empty key or an empty range grants nothing in etcd. Aspen would read an empty key as
+        // Drop permissions with an empty key or an empty range, which grant nothing in etcd. Aspen would read an empty key as
         // the smallest key, and would refuse an empty range.
         key_permission.retain(|permission| !permission.key.is_empty() && !permission.range().is_empty());
         found.roles.push(Role { name: name.into(), key_permission });

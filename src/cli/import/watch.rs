@@ -1,7 +1,10 @@
-//! A watch of all keys of the source, which returns their changes in batches that each fit into one request.
+//! Watches all keys of the source etcd, and returns their changes in batches that each fit into one request to the destination
+//! cluster.
 //!
 //! # Invariants
-//! Each change is returned once and in order, even if the stream breaks between two fragments of a revision.
+//!
+//! Each change is returned once and in order, even if the stream breaks between two responses (fragments) that carry the same
+//! revision.
 
 use std::collections::VecDeque;
 
@@ -96,9 +99,9 @@ async fn open(source: &SourceStore<'_>, start_revision: i64) -> Result<Responses
     let create = WatchCreateRequest { key, range_end, start_revision, fragment: true, ..Default::default() };
     let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let opened = source.retry(async |connection: &Connection| {
-        // Check that the source was not compacted at `start_revision`, by reading the revision before it, which would then fail.
-        // The watch alone would not detect this: older versions of etcd accept a watch from the compacted revision, but omit
-        // that revision's deletions.
+        // Fail if the source was compacted at `start_revision`: this read of the preceding revision then returns an error. The
+        // watch alone would not detect that compaction, because older versions of etcd accept a watch from the compacted
+        // revision, but omit that revision's deletions.
         connection.call::<RangeResponse>(RANGE, &probe(start_revision - 1)).await?;
         let mut responses = connection.stream::<WatchResponse>("Watch/Watch", &request).await?;
         match validate(responses.next().await?)? {
@@ -131,8 +134,8 @@ impl Received {
     }
 
     fn add(&mut self, response: WatchResponse) {
-        // Work out whether this response completes a revision. A response without events is only a progress notification and
-        // does not, because it may arrive between two fragments of one revision.
+        // Work out whether this response completes a revision. A response without events never does: it is only a progress
+        // notification, and may arrive between two fragments of one revision.
         let ends_revision = !response.fragment && !response.events.is_empty();
         let repeated = self.repeated_count.min(response.events.len());
         self.repeated_count -= repeated;

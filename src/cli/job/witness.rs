@@ -19,8 +19,8 @@ use super::{STOP_TIMEOUT, spawn};
 /// a unit's main process first.
 const SENDING_TIME: Duration = Duration::from_millis(100);
 
-/// The script of the witness shell. It blocks on its standard input, and exits with 0 when that is closed. It ignores SIGQUIT,
-/// which would make it dump core, and signals that are not meant to end a job.
+/// The script of the idle shell that detects signals. It blocks on its standard input, and exits with 0 when that is closed. It
+/// ignores SIGQUIT, which would make it dump core. It also ignores signals that are not meant to end a job.
 const SCRIPT: &str = "trap '' QUIT USR1 USR2 TSTP TTIN; read -r line; exit 0";
 
 pub(super) struct Witness {
@@ -38,8 +38,9 @@ impl Witness {
     /// Whether the signal that this process has just caught also reached the witness shell, and therefore the job. The check
     /// ends that shell, so a new one is started for the next signal.
     pub(super) async fn has_got_signal(&mut self) -> bool {
-        // If the previous signal was found to have reached the shell just now, assume the same for this one, which arrived
-        // during that check. For example, `timeout` sends two signals in a row: to its child, and then to its process group.
+        // If the previous check ended just now and found the shell killed by a signal, assume that this signal reached the job
+        // too. It arrived during that check. For example, `timeout` sends two signals in a row: to its child, and then to its
+        // process group.
         if self.ended_at.is_some_and(|at| at.elapsed() < SENDING_TIME) {
             return true;
         }

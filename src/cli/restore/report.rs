@@ -49,8 +49,8 @@ fn texts(action: Action, plan: &Plan) -> (&'static str, &'static str) {
     }
 }
 
-/// Prints the keys that differ or that an undo has left out, each with its action, and then a summary. Values may be secrets, so
-/// they are shown only with `--diff`.
+/// Prints the changes of `plan`, and then a summary. It lists keys that differ between the source and the cluster, and keys that
+/// an undo has skipped, each with its action. Values may be secrets, so they are shown only with `--diff`.
 pub(super) fn print(terminal: &mut Terminal<'_>, plan: &mut Plan) -> Result<(), CliError> {
     if terminal.is_json() {
         let has_list = plan.rules.is_dry_run || plan.rules.is_undo();

@@ -53,8 +53,9 @@ pub(super) async fn run(
             .await
             .map_err(explain_compaction)?,
     };
-    // `--at` or `--rev` implies that the backup is a backup chain. If the chain was taken from this cluster, apply the same
-    // rules as for the cluster's own history. Like that history, the chain proves which keys did not exist at the chosen point.
+    // If the backup is a backup chain of this cluster, restore by the same rules as from the cluster's own history. Like that
+    // history, the chain proves which keys did not exist at the chosen time or revision. A backup that was opened with `--at` or
+    // `--rev` is always a chain.
     let is_own = old.cluster_id.is_some() && old.cluster_id == client.cluster_id();
     if basis == Basis::Backup && is_own && (args.rev.is_some() || args.at.is_some()) {
         rules.basis = Basis::History;
@@ -158,8 +159,8 @@ async fn open_history<'c>(
     Ok(deletions.into_rows(start).await?)
 }
 
-/// Prints the flags that select the same deletions again, by their revisions. Repeating a command with a relative time, such as
-/// `--at 10m`, would cover a later period and so undo other deletions.
+/// Prints the `--rev` and `--until-rev` flags with which the user can repeat this restore for the same deleted keys. Repeating
+/// it with a relative time, such as `--at 10m`, would cover a later period, and so restore other keys.
 fn note_window(terminal: &mut Terminal<'_>, start: Revision, end: Revision) {
     terminal.note(&format!("to repeat this for the same deletions, pass --rev {start} --until-rev {end}"));
 }

@@ -56,7 +56,8 @@ enum Expected {
     OneOf(Vec<String>),
 }
 
-/// Finds out what the word at the cursor can be, from the words before it.
+/// Decides how to complete `word`, the partly typed word at the cursor, given the words `before` it. The result is either "a key
+/// of the store", or the commands, flags or values that begin with `word`.
 fn expected(before: &[OsString], word: &[u8]) -> Expected {
     let mut root = definition();
     root.build();
