@@ -1,4 +1,8 @@
-//! Calls that add, list and revoke the cluster's clients, read the revision of its users and permissions, and read its audit log.
+//! Client methods for access control. They can:
+//!
+//! - Register, list and revoke the cluster's clients.
+//! - Read the auth revision, a number that rises whenever users or permissions change.
+//! - Read the audit log.
 
 use aspen_model::json::{AuditForm, ClientsForm, NewClient, NewClientForm};
 use bytes::Bytes;
@@ -23,7 +27,7 @@ fn quoted_number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::E
 
 impl KvClient {
     /// Registers a new client with the cluster. Returns the credential that the new client needs, if any: a bearer token, or a
-    /// ticket with which it registers its key.
+    /// ticket with which it registers its public key.
     ///
     /// # Errors
     ///
@@ -41,7 +45,7 @@ impl KvClient {
         self.get_json("/clients").await
     }
 
-    /// Revokes a client's key, token or ticket.
+    /// Revokes the credential of the registered client `name`: its public key, token or ticket.
     ///
     /// # Errors
     /// See [`ClientError`].

@@ -221,11 +221,12 @@ impl Targets {
 }
 
 /// Decides whether to follow a leader hint: the node at `from` has reported that the leader listens at `http_addr`. Returns the
-/// address to use, or `None` if the hint is unsafe.
+/// address to use, or `None` if the hint is unsafe. These hints are not followed:
 ///
-/// A loopback or unspecified address that another machine reports would lead to this machine, and the token would go to whatever
-/// listens here. If `from` is a Unix socket or a loopback port without TLS, the client cannot tell whether the network needs
-/// TLS. So it never follows such a node's hint to another machine.
+/// - An unspecified address, or a loopback address that another machine reports. It would lead to this machine, and the client's
+///   token would go to whatever listens here.
+/// - A hint to another machine, if `from` is a loopback port without TLS. The client then cannot tell whether the network needs TLS.
+/// - Any hint, if `from` is a Unix socket. Here too, the client cannot tell whether TLS is needed.
 pub(super) fn hinted(from: &Address, http_addr: SocketAddr) -> Option<Address> {
     let ip = http_addr.ip().to_canonical();
     let is_safe = if ip.is_loopback() { from.is_loopback() } else { from.has_tls || !from.is_loopback() };

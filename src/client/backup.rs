@@ -126,8 +126,8 @@ impl KvClient {
         self.get_json(format!("/backup/catalog{query}")).await
     }
 
-    /// Tells the cluster how far a backup chain lags: the newest state that the chain can restore is `behind` old. The cluster
-    /// shows this in its status and metrics.
+    /// Reports to the cluster how far a backup chain lags behind it. `behind` is the age of the newest state that the chain can
+    /// restore. The cluster shows this lag in its status and metrics.
     ///
     /// # Errors
     ///
@@ -151,9 +151,9 @@ impl KvClient {
         Ok(reply)
     }
 
-    /// Like `restore_step`, but the reply may also include a report: whether the source's revision numbers were kept, and how
-    /// many users, roles and clients were added. Only a commit, or a step that mirrors an import's later changes, can have a
-    /// report.
+    /// Like `restore_step`, but the reply may also include a report. The report says whether the source's revision numbers were
+    /// kept, and how many users, roles and clients were added. Only two steps can have one: `Commit`, and `Mirror`, which copies
+    /// the source's later changes after an import.
     ///
     /// # Errors
     ///

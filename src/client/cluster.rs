@@ -33,7 +33,7 @@ impl KvClient {
         self.get_node_view("/cluster", None).await
     }
 
-    /// The cluster as the answering node sees it, with each member's own report.
+    /// Returns the cluster's status as the answering node sees it, plus each member's report on its own state.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -184,7 +184,8 @@ impl KvClient {
         self.change("/upgrade/finalize", Bytes::from_static(b"{}")).await
     }
 
-    /// Sets the voters, removes members, or both.
+    /// Changes the cluster's membership as `change` says: sets the voters, promotes learners to voters, or removes members. One
+    /// call can combine these.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -229,8 +230,9 @@ impl KvClient {
         self.send(self.call(Method::GET, path, Bytes::new(), Repeat::Concurrently)).await
     }
 
-    /// Sends a GET request that one node answers from its own view of the cluster. The answer includes only what that node
-    /// learns from the others within a second. The client prefers to ask a node that is ready.
+    /// Sends a GET request that one node answers from its own view of the cluster. That node waits at most a second for
+    /// information from the other nodes. The client prefers to ask a node that is ready. A response with the error status
+    /// `also_answer` is parsed as a normal reply.
     async fn get_node_view<R: DeserializeOwned>(
         &self,
         path: &'static str,

@@ -21,7 +21,7 @@ const RECOVERED_ACTION: &str = "`aspen-node recover` keeps the data, and gives t
 /// Why a client could not be made.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BuildError {
-    /// A certificate or a key cannot be used.
+    /// A TLS certificate or private key cannot be used.
     #[error(transparent)]
     Tls(#[from] crate::tls::TlsFileError),
     /// No node address was given, so the client could not send any request.
@@ -81,7 +81,7 @@ pub enum ClientError {
         status: u16,
         /// The reason why the answer is not understood.
         reason: String,
-        /// The effect that the request may have had.
+        /// What the request may have changed, or `None` if it is certain that nothing was changed.
         outcome_unknown: Option<Effect>,
     },
     /// All nodes that answered belong to a cluster other than the client's.
@@ -103,7 +103,7 @@ pub enum ClientError {
         is_remembered: bool,
         /// If one of the client's other addresses did not answer at all, the reason why.
         elsewhere: Option<String>,
-        /// The effect that the request may have had, in either cluster.
+        /// What the request may have changed, in either of the two clusters. `None` if it is certain that nothing was changed.
         outcome_unknown: Option<Effect>,
     },
     /// The client is at its limit of writes in flight, and none of them completed before the timeout.
@@ -145,7 +145,8 @@ impl ClientError {
         self.outcome_unknown().is_some()
     }
 
-    /// The effect that the request may have had, or may still have.
+    /// If the request's outcome is unknown, returns the kind of change that it may have made, or may still make. Otherwise
+    /// returns `None`.
     pub fn outcome_unknown(&self) -> Option<Effect> {
         match self {
             Self::Refused { outcome_unknown, .. }
@@ -233,9 +234,9 @@ impl ClientError {
 
     /// Whether waiting may help: the cluster [is unavailable](Self::is_unavailable), but has not been replaced by another cluster.
     pub fn is_outage(&self) -> bool {
-        // If another cluster answered and no address was unresponsive, the client's cluster has been replaced. If some address
-        // was unresponsive, the client's cluster may still come back there, so waiting may help. The exception is a recovery:
-        // the cluster then has a new ID, and does not come back under the old one.
+        // The client's cluster counts as replaced if another cluster answered and no address was unresponsive. If an address was
+        // unresponsive, the client's cluster may still come back there, so waiting may help. Waiting never helps after
+        // `aspen-node recover`, which permanently gives the cluster a new ID.
         let is_replaced = matches!(self, Self::OtherCluster { elsewhere: None, .. });
         self.is_unavailable() && !is_replaced && !self.is_after_recovery()
     }
@@ -254,7 +255,8 @@ impl ClientError {
         self
     }
 
-    /// Sets the effect that the request may have had.
+    /// Sets this error's `outcome_unknown`, which says what the request may have changed. Errors without that field are returned
+    /// unchanged.
     pub(super) fn with_outcome(mut self, unknown: Option<Effect>) -> Self {
         match &mut self {
             Self::Refused { outcome_unknown, .. }

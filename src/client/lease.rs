@@ -31,13 +31,14 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// deletion if the member that serves the watch lags behind.
 const REREAD_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The guard of a lock or a leadership: this client's lease, and the key that is attached to it.
+/// A guard for a lock or leadership that this client holds. It contains the client's lease, and the lock's key that is attached
+/// to that lease.
 pub struct Held {
     client: KvClient,
     lease: LeaseForm,
     /// This client's key in the lock's queue: the lock's name, a slash, and the lease ID in hex.
     pub key: Bytes,
-    /// The revision that created the key.
+    /// The revision at which `key` was created. It determines this client's position in the lock's queue.
     pub created: Revision,
     /// The earliest time at which the lease can expire, unless it is renewed.
     ends_at: Instant,
@@ -120,8 +121,8 @@ impl KvClient {
     }
 
     /// Like [`KvClient::hold`], but stops waiting when `give_up` completes. If another client holds `name` at that time, this
-    /// client leaves the queue and returns the holder's key. If `name` is free, this client takes it even if `give_up` is ready
-    /// at once.
+    /// client leaves the queue and returns the holder's key as `Ok(Err(..))`. If `name` is free, this client takes it even if
+    /// `give_up` is ready at once.
     ///
     /// # Errors
     /// See [`ClientError`]. A client that cannot renew its lease in time while it waits gets [`ClientError::OutOfQueue`], or the
@@ -174,8 +175,9 @@ impl KvClient {
         self.find_in_queue(name, |created| Some(-created)).await
     }
 
-    /// Puts this client's key in the queue for the lock `name`. If `id` names a lease that still exists, the client keeps that
-    /// lease and its position in the queue. The caller must then wait for its turn.
+    /// Puts this client's key in the queue for the lock `name`, without waiting for the lock. If `id` names a lease that still
+    /// exists, the client keeps that lease and its position in the queue. Otherwise it gets a new lease, and stores the lease's
+    /// ID in `id`.
     async fn enqueue(
         &self,
         name: &[u8],
@@ -294,11 +296,11 @@ impl Held {
         self.lost_but_for(Duration::ZERO).await
     }
 
-    /// Like [`Held::lost`], but if renewals keep failing, returns `left` before the lease can expire. The caller can use that
-    /// time to stop the work that needs the lease.
+    /// Like [`Held::lost`], but gives advance warning: if renewals keep failing, it returns while the lease still has the time
+    /// `left` to live. The caller can use that time to stop the work that needs the lease.
     ///
-    /// The caller gets no such warning time if the cluster reports that the lease or the key is gone. The same holds after a
-    /// disaster recovery of the cluster, which may have lost the key.
+    /// There is no advance warning if the cluster reports that the lease or the key is gone. Nor is there one after a disaster
+    /// recovery of the cluster, which may have lost the key.
     pub async fn lost_but_for(&mut self, left: Duration) -> ClientError {
         let client = self.client.clone();
         let key = self.key.clone();
@@ -337,7 +339,8 @@ impl Held {
         }
     }
 
-    /// Renews the lease once, retrying while the cluster is unavailable. Gives up `left` before the lease can expire.
+    /// Renews the lease once, retrying while the cluster is unavailable. Gives up when only the time `left` remains before the
+    /// lease can expire.
     async fn renew_once(&mut self, left: Duration) -> Result<(), ClientError> {
         let ttl = Duration::from_secs(self.lease.ttl_s);
         let until = self.ends_at - left;
@@ -369,7 +372,8 @@ impl Held {
         }
     }
 
-    /// Replaces the value of the held key. Returns `false`, and changes nothing, if the key is no longer held.
+    /// Replaces the value of this client's key in the lock or election. Returns `false`, and changes nothing, if the client has
+    /// lost that key.
     ///
     /// # Errors
     /// See [`ClientError`].

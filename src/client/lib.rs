@@ -88,9 +88,12 @@ const SLOW_TIMEOUT_MS: u64 = 45_000;
 /// node's answer arrives before the client gives up.
 const SLOW_ATTEMPT_TIMEOUT_MS: u64 = limits::HTTP_REQUEST_TIMEOUT_MS + 1_000;
 
-/// Maximum number of retries of a write that is refused because the cluster may have forgotten its session. Each retry carries a
-/// newer `since`, which is a revision that the client has seen. A retry is refused again only if the cluster has forgotten more
-/// sessions in the meantime, which takes thousands of clients writing at once.
+/// Maximum number of retries of a write that is refused with `session_expired`. The cluster recognizes repeated writes by their
+/// client session, and forgets old sessions. It refuses a write if it may have forgotten the session after the revision in the
+/// write's `since`.
+///
+/// Each retry carries a newer `since`. It is refused again only if the cluster has forgotten more sessions in the meantime,
+/// which takes thousands of clients writing at once.
 const SINCE_MAX_RETRIES: usize = 5;
 
 const _: () = assert!(limits::CLIENT_ATTEMPT_TIMEOUT_MS * 2 < TIMEOUT_MS);
@@ -441,9 +444,11 @@ impl KvClient {
         result
     }
 
-    /// Reads the current revision from any member, because the client needs one for its first write. Every write carries a
-    /// revision that the client saw before first sending that write. The cluster forgets old client sessions, and then needs
-    /// this revision to distinguish a new write from a retry.
+    /// Reads the current revision from any member, before the client's first write.
+    ///
+    /// Every write carries a revision that the client saw before it first sent that write. The cluster normally recognizes a
+    /// retried write by its client session, but it forgets old sessions. For an unknown session, it needs that revision to
+    /// distinguish a new write from a retry.
     async fn learn_a_revision(&self, deadline: Deadline) -> Result<(), ClientError> {
         let read = RangeRequest { serializable: true, ..RangeRequest::get(next_key(b"")) };
         match self.read_until(read, deadline).await {
@@ -456,9 +461,11 @@ impl KvClient {
         }
     }
 
-    /// Sends a write in the session of `slot`, with `since` set to the newest revision that the client has seen. The cluster
-    /// refuses the write if it may have forgotten the session after `since`. The write is then retried with a newer `since`,
-    /// unless an earlier attempt may have taken effect.
+    /// Sends a write in the client session of `slot`. The session lets the cluster recognize retries and apply the write only once.
+    ///
+    /// The write carries `since`, the newest revision that the client has seen. The cluster refuses the write if it may have
+    /// forgotten the session after that revision. This method then retries with a newer `since`, unless an earlier attempt may
+    /// have taken effect.
     async fn write_in(
         &self,
         slot: &SessionSlot<'_>,

@@ -70,8 +70,8 @@ fn token<'de, D: Deserializer<'de>>(deserializer: D) -> Result<HttpToken, D::Err
     HttpToken::new(&String::deserialize(deserializer)?).map_err(D::Error::custom)
 }
 
-/// Whether an expired login token may have caused `error`. This includes `not_operator`: a node without a configured bearer
-/// token falls back to checking the sender's Unix user ID, and returns that code if the check fails.
+/// Whether `error` may have been caused by an expired login token. That includes the code `not_operator`. A node that has no
+/// bearer token configured falls back to checking the sender's Unix user ID, and returns that code if the check fails.
 pub(super) fn may_have_expired(error: &ClientError) -> bool {
     matches!(error.code(), "unauthenticated" | "unauthorized" | "not_operator")
         || matches!(error, ClientError::NotUnderstood { status: 401, .. })

@@ -27,7 +27,7 @@ impl KvClient {
         self.operate(node_id, "snapshot", Bytes::new()).await
     }
 
-    /// Makes a node defragment its state file, and waits until it is done.
+    /// Makes a node defragment the database file that holds its keys, and waits until it is done.
     ///
     /// # Errors
     /// See [`ClientError`].

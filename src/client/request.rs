@@ -81,8 +81,8 @@ pub(super) struct Call {
     pub(super) path: Path,
     pub(super) body: Bytes,
     pub(super) repeat: Repeat,
-    /// While a [`Repeat::Concurrently`] request is unanswered and every address has been asked, the client asks the addresses
-    /// again. It stops doing so at this many attempts.
+    /// Limits the concurrent attempts of a [`Repeat::Concurrently`] request. If every address has been asked and none has
+    /// answered yet, the client asks them again, until it has made this many attempts.
     pub(super) attempts_count: usize,
     /// The kind of change that the request makes. If the request's outcome is unknown, the error reports that this change may
     /// have happened.
@@ -142,7 +142,8 @@ impl Call {
     }
 }
 
-/// How long a call keeps retrying after failures that a retry is unlikely to resolve.
+/// How long a call keeps retrying in two situations that retries are unlikely to resolve: no address accepts connections, or the
+/// cluster has no quorum.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RetryBudget {
     /// How long to keep retrying while no address accepts connections.

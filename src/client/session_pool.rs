@@ -65,7 +65,9 @@ impl SessionPool {
 }
 
 impl SessionSlot<'_> {
-    /// The session and sequence number that make the slot's write safe to retry.
+    /// Returns the session ID and sequence number to send with this slot's write, which make the write safe to retry. The result
+    /// also carries `since`, a revision that the client has seen. The cluster needs that revision in case it has forgotten the
+    /// session.
     pub(super) fn session(&self, since: Revision) -> aspen_model::Session {
         aspen_model::Session::of(self.session.id, self.session.last_sequence, since)
     }

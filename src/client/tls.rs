@@ -63,7 +63,7 @@ pub struct TlsFileError {
 }
 
 impl TlsFileError {
-    /// Names a file and what is wrong with it.
+    /// Creates an error which says that the file at `path` cannot be used for TLS, because of `reason`.
     pub fn new(path: &Path, reason: impl ToString) -> Self {
         Self { path: path.to_owned(), reason: reason.to_string() }
     }

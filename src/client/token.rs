@@ -35,7 +35,7 @@ pub enum HttpTokenError {
         /// The system's error.
         source: io::Error,
     },
-    /// Too short to be a secret, or too long for a header.
+    /// The token is too short to be a secret, or too long for an HTTP header.
     #[error(
         "the token has {bytes} bytes; it must have {HTTP_TOKEN_MIN_BYTES} to {HTTP_TOKEN_MAX_BYTES}, for example from `openssl rand -hex 32`"
     )]

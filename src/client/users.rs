@@ -1,4 +1,4 @@
-//! Users, roles and authentication.
+//! Client methods that log in, manage users and roles, and enable or disable authentication.
 
 use std::time::Duration;
 
@@ -48,8 +48,8 @@ fn base64<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error>
 }
 
 impl KvClient {
-    /// Logs in now instead of at the first request, and returns the bearer token for requests. A login yields no token
-    /// while authentication is disabled.
+    /// Logs in now instead of at the first request, and returns the resulting bearer token. Returns `None` if the cluster has
+    /// authentication disabled. A client without a user name and password just returns its configured token, if any.
     ///
     /// # Errors
     /// See [`ClientError`].

@@ -57,8 +57,8 @@ impl Http {
             Ok(user_token) => send(Call { user_token, ..call.clone() }).await,
             Err(error) => Err(error),
         };
-        // If an attempt with the old token may have taken effect, the final error must still report an unknown outcome. This can
-        // happen only to a request that is safe to repeat.
+        // If an attempt with the old token may have taken effect, the final error must still report an unknown outcome. Only a
+        // request that is safe to repeat gets here after such an attempt.
         result.map_err(|error| if earlier.is_some() { error.with_outcome(earlier) } else { error })
     }
 

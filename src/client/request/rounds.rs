@@ -35,7 +35,7 @@ const BACKOFF_MIN_MS: u64 = 20;
 /// Longest pause between two rounds.
 const BACKOFF_MAX_MS: u64 = 1_000;
 
-/// Time without an answer after which a read or a renewal also goes to the next member.
+/// If a member has not answered a read or a lease renewal after this time, the client also sends the request to the next member.
 const NEXT_MEMBER_AFTER_MS: u64 = 1_000;
 
 /// Timeout for probing the members to find one that is ready to serve a request. It is long enough to skip two unresponsive
@@ -61,8 +61,8 @@ struct Progress {
     last_refusal: Option<ClientError>,
     /// Whether a member of the client's cluster has said that it cannot serve now.
     has_member_answered: bool,
-    /// The last error caused by reaching a node of another cluster. If a disaster recovery links that cluster to the client's,
-    /// this error explains the outage, so later ones do not replace it.
+    /// The last error from reaching a node of another cluster. Later errors do not replace it if one of the two clusters was
+    /// created from the other by a disaster recovery, because that explains the outage.
     last_mismatch: Option<ClientError>,
     last_reason: String,
     /// The address and failure reason of the last attempt that got no answer from a node.
@@ -81,8 +81,9 @@ impl Progress {
         match again.error {
             Some(ClientError::OtherCluster { .. }) if self.has_met_recovery() => {}
             Some(error @ ClientError::OtherCluster { .. }) => self.last_mismatch = Some(error),
-            // Keep the earlier error if the new one may come from a member that was removed or has lost its data. Such a member
-            // no longer knows the cluster's state.
+            // Keep the earlier error if the new one says `removed`, or refuses the request instead of reporting an unavailable
+            // cluster. The new error may then come from a member that was removed or has lost its data, and so no longer knows
+            // the cluster's state.
             Some(error)
                 if (error.code() == REMOVED || !error.is_unavailable()) && self.last_refusal.is_some() => {}
             Some(error) => self.last_refusal = Some(error),
@@ -121,8 +122,9 @@ impl Progress {
             // proxy.
             self.last_refusal = None;
         }
-        // A member that has lost its data refuses clients that it no longer knows. So if another member was unresponsive, report
-        // a refusal only if it says that the cluster is unavailable. The unresponsive member might have accepted the client.
+        // If some member gave no answer, report another member's error only if it says that the cluster is unavailable. Any
+        // other error may come from a member that has lost its data and no longer knows this client. The unresponsive member
+        // might have accepted the request.
         let refusal =
             self.last_refusal.take().filter(|it| it.is_unavailable() || self.last_unanswered.is_none());
         let reported = refusal
@@ -195,7 +197,8 @@ impl Http {
         self.connections.replace_pool(None);
     }
 
-    /// Tries each address. Returns `None` if no attempt gave a final result, so that another round may follow.
+    /// Runs one round: sends `call` to one address after another, until an attempt succeeds or fails permanently. Returns that
+    /// result, or `None` if there was none, in which case the caller may run another round.
     async fn round<R>(
         &self,
         call: &Call,

@@ -128,8 +128,8 @@ impl CaFile {
         }
     }
 
-    /// Checks the dates, purposes and constraints of the chain's root certificate. The file may list that CA twice if it was
-    /// renewed with the same key, and then only one copy must pass.
+    /// Checks the dates, purposes and constraints of the chain's root certificate. The CA file may list that root twice if it
+    /// was renewed with the same key. In that case, it is enough that one copy passes.
     fn check_anchor(
         &self,
         path: &VerifiedPath<'_>,
