@@ -59,8 +59,8 @@ pub trait Host: Send + Sync + 'static {
     /// Whether the node has been asked to stop.
     fn is_stopping(&self) -> bool;
 
-    /// This node's progress in waiting for its turn to restart. Voters take turns so that only one restarts at a time. Returns
-    /// `None` if the node is not waiting to restart.
+    /// Returns the state of this node's wait for a restart, or `None` if the node is not waiting to restart. Voters take turns
+    /// so that only one restarts at a time.
     fn restart_turn(&self) -> Option<RestartTurn>;
 
     /// The current log filter.

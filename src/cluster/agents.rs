@@ -58,8 +58,8 @@ impl Agents {
         Self { actors, cluster, replica }
     }
 
-    /// Returns a function that fetches the reports of all members that answer. That function is for the reconciler, the leader's
-    /// task that makes membership changes.
+    /// Returns a function that fetches the members' status reports, leaving out members that do not answer. The reconciler,
+    /// which is the leader's task for membership changes, calls that function.
     pub fn declarations(self: Arc<Self>) -> Poll {
         Arc::new(move || {
             let agents = self.clone();
@@ -70,8 +70,8 @@ impl Agents {
         })
     }
 
-    /// Polls the members forever, to keep this node's table of their status reports up to date. The table decides when each
-    /// member is due. Also updates the cluster's time from the clock readings in the reports.
+    /// Polls the members forever, to keep this node's table of their status reports up to date. The table decides when to poll
+    /// each member. Also updates the cluster's time (the median of the voters' clocks) from the clock readings in the reports.
     pub fn keep_polling(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let agents = &*self;

@@ -12,8 +12,8 @@ use aspen_service::replica::reports::Reports;
 /// time. Readings of other clocks are inexact anyway, because each is delayed by the network.
 const TOLERANCE_MS: u64 = 1_000;
 
-/// Whether this node has the clock readings that it needs for the cluster's time: it is a member, and has a report from every
-/// other voter.
+/// Whether this node can compute the cluster's time, which is the median of the voters' clocks. That requires this node to be a
+/// member, and to have a report from every other voter.
 pub(crate) fn are_read(reports: &Reports, status: &ClusterStatus) -> bool {
     status.members.iter().any(|member| member.node_id == status.node_id)
         && other_voters(status).all(|node_id| reports.last(node_id).is_some())

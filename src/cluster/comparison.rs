@@ -86,8 +86,9 @@ impl Comparison {
         Outcome { compared: BTreeSet::new(), ..outcome }
     }
 
-    /// Asks the members to hash the chunk of keys that starts at `from`. If the hashes differ, returns only those that are known
-    /// to be valid at one common log index. Members that do not answer are left out.
+    /// Asks the members to hash the chunk of keys that starts at `from`, and returns the hashes that can be compared. If the
+    /// hashes differ, has the chunk hashed again once every member has applied a common log index, and drops each hash that
+    /// changed. Members that do not answer are left out too.
     async fn hash(
         &self,
         members: &BTreeSet<NodeId>,

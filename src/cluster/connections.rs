@@ -23,7 +23,8 @@ use super::legacy;
 use super::node_server::{ByteStream, Session, Side};
 use aspen_transport::peer::connection::control::{ControlConnection, ControlProtocol};
 
-/// Maximum number of accepted connections that wait to be served. Each member opens one at a time.
+/// Capacity of the queue of incoming connections that wait to be served. Each member opens only one connection at a time, so few
+/// ever wait.
 const ACCEPTED_MAX_COUNT: usize = 64;
 
 /// First pause before the next dial, after a session has ended or a dial has failed. It doubles after each
@@ -37,8 +38,8 @@ const RECONNECT_MAX_MS: u64 = 1_000;
 /// Timeout for the session's QUIC stream to open on a new connection. The member that dialed normally opens it at once.
 const STREAM_OPEN_TIMEOUT_MS: u64 = 5_000;
 
-/// Keeps an actor session open with each member: dials the members with higher IDs, and serves the connections that the others
-/// open. Clones share one queue of accepted connections, and only one clone runs at a time.
+/// Keeps a `ractor_cluster` session open with each member: dials the members with higher IDs, and serves the connections that
+/// the others open. Clones share one queue of accepted connections, and only one clone runs at a time.
 #[derive(Clone)]
 pub struct Connections {
     cluster: ActorCluster,
@@ -112,7 +113,8 @@ async fn dial(cluster: &ActorCluster, peer: NodeId) -> Result<ControlConnection,
     Ok(dialed)
 }
 
-/// Serves a connection until it ends. Fails if it never became usable.
+/// Runs a `ractor_cluster` session or the legacy protocol on a connection to a member, until the session or the connection ends.
+/// Fails only if the session cannot be opened.
 async fn serve(cluster: &ActorCluster, control: ControlConnection, side: Side) -> Result<(), String> {
     let (peer, connection) = (control.peer, &control.connection);
     match control.protocol {

@@ -53,8 +53,8 @@ pub trait ControlHandler: Send + Sync + 'static {
     /// outcome.
     async fn hash(&self, call: HashCall) -> Option<Hashed>;
 
-    /// Compares the caller's progress report for the continuous backup (called a chain) with this node's own. Stores and returns
-    /// the newer of the two.
+    /// Stores the caller's progress report for the continuous backup (called a chain), if it is newer than this node's own.
+    /// Returns the newer of the two reports.
     fn chain(&self, report: Option<ChainReport>) -> Option<ChainReport>;
 
     /// Measures the load of the node's clients for the duration in `request`. Returns `None` if too many

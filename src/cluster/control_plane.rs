@@ -23,7 +23,8 @@ use super::node_server::NodeServerHandle;
 use super::reachability::{Lost, Reachability};
 use aspen_transport::Dialer;
 
-/// This node's `ractor_cluster` server and control actor, through which it calls any member's control actor. Clones share them.
+/// A handle for calling any member's control actor, which serves status reports and administrative operations. Holds this node's
+/// own control actor and its `ractor_cluster` server. Clones share both.
 #[derive(Clone)]
 pub struct ActorCluster {
     /// This node's control actor.
@@ -37,7 +38,9 @@ pub struct ActorCluster {
 }
 
 impl ActorCluster {
-    /// Starts the control actor and the node server. [`Connections`](super::connections::Connections) opens the sessions.
+    /// Starts this node's control actor and its `ractor_cluster` server. The actor's handler must be supplied later through the
+    /// returned slot. No sessions with other members are opened here: [`Connections`](super::connections::Connections) does
+    /// that.
     ///
     /// # Errors
     /// If an actor cannot be started.
@@ -51,7 +54,8 @@ impl ActorCluster {
         })
     }
 
-    /// Asks a member, which may be this node, for a report or an operation.
+    /// Asks a member, which may be this node, for its status report or to run an operation such as a snapshot. For another
+    /// member, also records whether it was reachable.
     pub(crate) async fn operate(
         &self,
         node_id: NodeId,

@@ -1,5 +1,5 @@
-//! Carries out the calls to a control actor, by passing each to a plain function of the agent or of the
-//! service.
+//! Implements `ControlHandler` for `Agent`: passes each call that the control actor receives to a plain function of the agent or
+//! of the node's services.
 //!
 //! # Invariants
 //! Every operation ends at least `AGENT_ANSWER_MARGIN_MS` before its caller's timeout.

@@ -1,10 +1,13 @@
-//! The control plane: a `ractor_cluster::NodeServer` on each node, and one control actor on each node that all members can call.
+//! The control plane, through which members send each other administrative calls. Each node runs a `ractor_cluster::NodeServer`,
+//! and one control actor that all members can call.
 //!
-//! A call goes from [`control_plane`] through a session of the [`node_server`] to the [`control_actor`] of a member. That actor
-//! asks its [`agent`] for a report on the node, or to run an operation such as a snapshot. On the leader, the actor also asks
-//! the Raft actor to change the membership. Reads and writes do not pass through this crate.
+//! A call starts in [`control_plane`], travels over a session of the [`node_server`], and arrives at a member's
+//! [`control_actor`]. That actor passes the call to its [`agent`], which reports on the node or runs an operation such as a
+//! snapshot. On the leader, the control actor also asks the Raft actor to change the membership. Reads and writes do not pass
+//! through this crate.
 //!
-//! The crate uses `transport` and the crates below it. Functions that need the whole node are passed in as an [`agent::Host`].
+//! This crate depends on `transport` and the crates below it. It reaches the rest of the node's process through an
+//! [`agent::Host`] that is passed in.
 
 pub mod agent;
 pub mod agents;

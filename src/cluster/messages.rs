@@ -48,10 +48,10 @@ pub enum ControlMessage {
     Top(Json<TopForm>, RpcReplyPort<Json<Option<TopReplyForm>>>),
 }
 
-/// What an agent answers.
+/// A node's answer to a request for its status report, or for an operation such as a snapshot.
 pub type AgentAnswer = Result<AgentReply, AgentError>;
 
-/// What a leader answers.
+/// The leader's answer to a request that only it serves, such as a membership change.
 pub type LeaderAnswer = Result<ForwardReply, ClusterError>;
 
 /// An administrative request that only the leader serves, such as a membership change.

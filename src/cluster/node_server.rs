@@ -69,7 +69,8 @@ impl<S: AsyncRead + AsyncWrite + Send + 'static> ClusterBidiStream for ByteStrea
     }
 }
 
-/// A running node server. Clones share it.
+/// A handle to a running `ractor_cluster::NodeServer`, which lets this node call actors on other nodes. Clones refer to the same
+/// server.
 #[derive(Clone)]
 pub struct NodeServerHandle {
     server: ActorRef<NodeServerMessage>,
@@ -77,8 +78,8 @@ pub struct NodeServerHandle {
 }
 
 impl NodeServerHandle {
-    /// Starts the node server of a node. `boot` distinguishes this process from earlier ones of the same
-    /// node.
+    /// Starts the `ractor_cluster::NodeServer` for node `node_id`. `boot` distinguishes this process from the node's earlier
+    /// processes.
     ///
     /// # Errors
     /// If an actor cannot be started, for example because the machine has no address 127.0.0.1.

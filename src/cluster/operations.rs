@@ -32,7 +32,7 @@ pub(crate) async fn snapshot(agent: &Agent, timeout: Duration) -> Result<Snapsho
     Ok(SnapshotMade { node_id, snapshot_index: made? })
 }
 
-/// Defragments the state, by copying it into a file without free pages.
+/// Defragments the node's database by copying it into a new file without free pages. Returns the file sizes before and after.
 pub(crate) async fn compact_files(agent: &Agent, timeout: Duration) -> Result<FilesCompacted, AgentError> {
     const WHAT: &str = "defragmentation";
     let node_id = agent.node_id();

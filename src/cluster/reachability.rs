@@ -60,8 +60,9 @@ impl Reachability {
         members.insert(peer, Member { connection: Some(connection.clone()), ..Member::default() });
     }
 
-    /// Marks `peer` as unreachable because `connection` has ended, unless a newer connection to `peer` is open. `idle` is the
-    /// idle timeout: a connection ends at most that long after the member's last packet.
+    /// Marks `peer` as unreachable because `connection` has ended, unless a newer connection to `peer` is open. If a failure was
+    /// already recorded within the last two `idle` periods, its time remains the start of the outage. `idle` is the idle
+    /// timeout: a connection ends at most that long after the member's last packet.
     pub fn note_end(&self, peer: NodeId, connection: &Connection, idle: Duration, reason: &str) {
         if self.connection(peer).is_some_and(|newer| newer.stable_id() != connection.stable_id()) {
             return;

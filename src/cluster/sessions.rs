@@ -13,7 +13,7 @@ use ractor_cluster::NodeEventSubscription;
 use ractor_cluster::node::NodeServerSessionInformation;
 use tokio::sync::watch;
 
-/// How far a session has got.
+/// A session's current state: opening, ready or ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     Opening,
@@ -36,7 +36,7 @@ struct Table {
 struct Entry {
     peer: NodeId,
     stage: watch::Sender<Stage>,
-    /// The session's actor, once the node server has taken the stream.
+    /// The actor that runs the session. It is `None` until the node server reports that it has opened the session.
     actor: Option<ActorCell>,
 }
 
@@ -48,7 +48,8 @@ pub struct Session {
 }
 
 impl Sessions {
-    /// Registers a stream to `peer` and gives it a label, before the stream is attached to the node server.
+    /// Adds a table entry with a unique label for a new session with `peer`, and returns the session's handle. Call this before
+    /// attaching the session's stream to the node server.
     pub(crate) fn announce(&self, peer: NodeId) -> Session {
         let mut table = self.lock();
         table.labels += 1;
@@ -132,7 +133,7 @@ impl Subscription {
         match self.0.lock().by_label.get_mut(&session.peer_addr) {
             Some(entry) => update(entry),
             None => {
-                // Unlike `stop`, `kill` does not let the session finish the message that it is handling.
+                // Use `kill`, because `stop` would let the session finish the message that it is handling.
                 session.actor.kill();
                 tracing::debug!(peer = %session.peer_addr, "killed an actor session that was not attached");
             }

@@ -28,7 +28,7 @@ use self::decision::{Condition, Decision, Voter, decide, restarts_with_valid_set
 /// `TimeoutStopSec`, and enough for six other voters to restart in seven seconds each.
 const WAIT_MAX_MS: u64 = 45_000;
 
-/// Pause between two polls.
+/// Pause between two polls of the members' reports while this node waits for its turn to restart.
 const POLL_INTERVAL_MS: u64 = 100;
 
 /// How long a leader that is asked to restart waits before it checks whose turn it is. The delay lets its followers receive

@@ -12,8 +12,8 @@ use aspen_store::state::query::Query;
 use crc32c::crc32c_append;
 use serde::{Deserialize, Serialize};
 
-/// A chunk ends once this many bytes have been hashed. Chunks are read at the rate of the scrub (the periodic check of the
-/// disk). At that rate, one chunk takes longer than an intercontinental round trip.
+/// Size at which a chunk of keys ends, counted in hashed bytes. Members read chunks at the rate of the scrub (the periodic check
+/// of the disk). At that rate, a chunk of this size takes longer than the round trip that requests it, even between continents.
 pub(crate) const CHUNK_BYTES: usize = 1024 * 1024;
 
 /// Maximum bytes of keys and values that are read into memory at a time for hashing. A single key and value may exceed it.

@@ -1,7 +1,8 @@
-//! Tracks which members hold different keys, and decides which of these members are wrong.
+//! Tracks which members store different keys or values, and decides which of them have the wrong data.
 //!
 //! # Invariants
-//! - A difference between two members is kept until a comparison finds all their keys equal, or one of the two is no longer a member.
+//! - A difference between two members is remembered until a comparison finds all their data equal, or one of the two is no
+//!   longer a member.
 //! - A member is reported as wrong only if it differs from a majority of all members, and the members of that majority agree
 //!   with each other.
 
@@ -20,7 +21,7 @@ pub(super) type Names<'a> = BTreeMap<NodeId, Option<&'a str>>;
 pub struct Outcome {
     /// The members that have hashed every chunk.
     pub(crate) compared: BTreeSet<NodeId>,
-    /// The pairs of members that differ in some chunk. Each pair is stored in both orders.
+    /// The pairs of members whose hashes differ for at least one chunk of keys. Each pair is stored in both orders.
     pub(crate) differing: BTreeSet<(NodeId, NodeId)>,
 }
 
@@ -36,7 +37,7 @@ impl Outcome {
     }
 }
 
-/// The pairs of members that differ. Each pair is stored in both orders.
+/// The pairs of members that are known to store different keys or values. Each pair is stored in both orders.
 #[derive(Default)]
 pub(super) struct Differences(BTreeSet<(NodeId, NodeId)>);
 

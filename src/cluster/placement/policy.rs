@@ -17,8 +17,8 @@ use aspen_model::{LEADER_PRIORITY_DEFAULT, NodeId, NodeReport, NodeState, NodeVi
 /// crashes soon after each start.
 const STEADY_MS: u64 = 10_000;
 
-/// How long a voter must have been fit to lead if the current leader has priority 0. It is used instead of `STEADY_MS`, and
-/// spans three polls.
+/// Replaces `STEADY_MS` while the current leader has priority 0: a voter then gets the leadership after being fit to lead for
+/// only this long. This time spans three polls.
 const STEADY_AT_ZERO_MS: u64 = 1_000;
 
 /// Initial pause before another leadership transfer to the same voter. The pause doubles with each transfer, because every
@@ -40,7 +40,11 @@ pub(super) struct Poll<'a> {
 }
 
 impl Poll<'_> {
-    /// Whether the next poll should follow soon, because a transfer may be due.
+    /// Whether the next poll should follow soon, because a leadership transfer may be due. That is the case if any of these holds:
+    ///
+    /// - A voter has a higher priority than the leader.
+    /// - The leader has priority 0, and a voter's report is missing.
+    /// - The leader's own report is missing.
     pub fn is_urgent(&self) -> bool {
         self.report_of(self.leader).is_none_or(|own| {
             let is_voter_missing = || self.voters.iter().any(|voter| self.report_of(*voter).is_none());
@@ -118,11 +122,11 @@ impl Policy {
 
         let steady = Duration::from_millis(if priority(own) == 0 { STEADY_AT_ZERO_MS } else { STEADY_MS });
         let allowed = || fit.iter().filter(|(id, _)| !self.is_backing_off(*id, priority(own), now));
-        // Consider only the voters with the highest priority, even if none of them has been fit for long enough yet.
+        // Consider only the voters with the highest priority, even if they all must still wait to have been fit for `steady`.
         // Transferring to a lower-priority voter now would require a second transfer later.
         let highest = allowed().map(|(_, report)| priority(report)).max()?;
         let successor = allowed().find(|(id, report)| {
-            // Cap the time that the voter has been fit to lead at its uptime, in case it restarted between two polls.
+            // Count at most the voter's uptime as time that it has been fit to lead, because it may have restarted between two polls.
             let fit_for = (now - self.fit_since[id]).min(Duration::from_secs(report.uptime_s));
             priority(report) == highest && fit_for >= steady
         });
@@ -144,8 +148,8 @@ impl Policy {
 
     fn is_backing_off(&self, to: NodeId, own_priority: u32, now: Instant) -> bool {
         self.transfers.get(&to).is_some_and(|past| {
-            // A leader of priority 0 must not keep the leadership for minutes, so its pause doubles only if
-            // the last transfer failed.
+            // The pause between transfers normally doubles with each transfer. A leader of priority 0 must not keep the
+            // leadership for minutes, so it uses the shortest pause unless the last transfer failed.
             let doublings = if own_priority == 0 && !past.has_failed { 0 } else { past.count - 1 };
             let pause_ms = BACKOFF_MIN_MS.saturating_mul(2_u64.saturating_pow(doublings));
             now - past.last_at < Duration::from_millis(pause_ms.min(BACKOFF_MAX_MS))

@@ -5,12 +5,13 @@ use std::time::Duration;
 use aspen_model::{NodeId, NodeReport, NodeState, NodeView, RestartTurn};
 use aspen_service::replica::own_findings::RELOAD_REFUSED;
 
-/// How long this node waits for another voter to restart and catch up. After that, it keeps waiting only if the quorum needs
-/// that voter, and the voter has answered at least one poll during this node's wait.
+/// How long this node delays its own restart for another voter that is restarting or catching up. It waits longer only if the
+/// quorum needs that voter, and the voter has answered at least one poll during this wait.
 const RETURN_TIMEOUT_MS: u64 = 20_000;
 
-/// How long a voter that is not serving postpones its restart, so that a majority can elect a leader. This is needed because a
-/// node briefly has no leader whenever the leader restarts.
+/// How long this node postpones its restart while it is not serving, provided that a majority of the voters is reachable. The
+/// delay lets them elect a leader. Every node briefly stops serving when the leader restarts, and should not restart out of turn
+/// because of that.
 const ELECTION_TIMEOUT_MS: u64 = 5_000;
 
 /// A voter's state, as the latest poll of its report shows it.
