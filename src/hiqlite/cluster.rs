@@ -222,8 +222,8 @@ impl HiqliteCluster {
 }
 
 fn deadline() -> Instant {
-    // Set the deadline for a membership change a little before the client's request times out. That leaves time to send the
-    // reply after the last call to Hiqlite.
+    // The deadline for a membership change is a little earlier than the timeout of the client's request. That leaves time to
+    // send the reply after the last call to Hiqlite.
     let timeout_ms = limits::MEMBERSHIP_TIMEOUT_MS - PING_TIMEOUT_MS;
     Instant::now() + Duration::from_millis(timeout_ms)
 }

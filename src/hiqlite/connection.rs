@@ -77,8 +77,8 @@ pub struct Link {
     revision: AtomicU64,
     /// The last known leader. While the cluster has no leader, this is still the previous one.
     led_by: watch::Sender<Option<NodeId>>,
-    /// The ID of the leader to which the connection is known to work, because that leader has answered a query since its
-    /// election. It is 0 until then.
+    /// The ID of the current leader, once that leader has answered a query and so proved that the connection works. It is 0
+    /// until then.
     reached: AtomicU64,
 }
 
@@ -96,7 +96,7 @@ pub(super) enum Fault {
 }
 
 impl Link {
-    /// Creates a link in the given stage, with no view of the cluster yet.
+    /// Creates a `Link` with `stage` as its connection state. It has not fetched the cluster's state yet.
     pub fn new(node_id: NodeId, is_embedded: bool, stage: Stage) -> Self {
         Self {
             node_id,
@@ -109,7 +109,7 @@ impl Link {
         }
     }
 
-    /// Moves the link to a new stage.
+    /// Sets the connection state (waiting, connecting or up), and wakes the calls that wait for the connection.
     pub fn enter(&self, stage: Stage) {
         self.stage.send_replace(stage);
     }

@@ -36,8 +36,8 @@ pub(super) struct Outcome {
     pub guards: Vec<Guard>,
 }
 
-/// For each comparison and operation of a transaction, the index of the key range that is read for it, in the list that `wanted`
-/// returns. The index is `None` if the operation needs no read.
+/// Maps each comparison and operation of a transaction to the key range that is read for it. Each number is an index into the
+/// list that `wanted` returns. An operation that needs no read has `None`.
 pub(super) struct SpanIndexes {
     compare: Vec<usize>,
     success: Vec<Option<usize>>,
@@ -90,7 +90,8 @@ fn put_step(op: &RequestOp) -> Option<Step> {
     }
 }
 
-/// Returns the key ranges (spans) that must be read to evaluate a transaction, and which of them each comparison and operation uses.
+/// Returns the list of key ranges (spans) that must be read to evaluate a transaction. Also returns, for each comparison and
+/// operation, the index of its range in that list.
 pub(super) fn wanted(txn: &TxnRequest) -> (Vec<Wanted>, SpanIndexes) {
     let mut wanted = Vec::new();
     let mut add_span = |want: Wanted| {

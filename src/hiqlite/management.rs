@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use crate::raft_metrics::View;
 
-/// Time to connect to a node.
+/// Timeout for opening a connection to a Hiqlite node's management API.
 const CONNECT_TIMEOUT_MS: u64 = 1_000;
 
 /// Timeout for a ping, and for asking a node for its view of the cluster.

@@ -61,8 +61,12 @@ pub(super) struct LastWrite {
     pub reply: Vec<u8>,
 }
 
-/// The result of one query: the store's revision, the revision up to which sessions were forgotten, the
-/// session's last write, and the rows of each span.
+/// The result of one query:
+///
+/// - `revision` is the store's current revision.
+/// - `forgotten` is the revision up to which old client sessions have been deleted.
+/// - `session` is the last write of the requested client session, if there is one.
+/// - `spans` holds the rows of each requested key range.
 #[derive(Clone, Debug)]
 pub(super) struct Seen {
     pub revision: Revision,

@@ -7,7 +7,7 @@ use aspen_model::{BackendAddresses, Member, MembershipChanged, NodeId, Role};
 use serde::Deserialize;
 
 /// How long a Hiqlite leader may go without an answer from a majority before Aspen stops treating it as the leader. The value
-/// equals the longest election timeout of a remote Hiqlite cluster, which Aspen uses as a client.
+/// equals the longest election timeout of a remote Hiqlite cluster (one that Aspen only connects to as a client).
 pub const QUORUM_LOST_AFTER_MS: u64 = 3_000;
 
 /// One Hiqlite node's view of its cluster.

@@ -8,9 +8,9 @@
 //! is safe. Changing them directly, and not through the view, would not advance the revision.
 //!
 //! # Invariants
-//! The session trigger forgets the least recently used sessions once there are more than [`SESSIONS_MAX_COUNT`] of them, or
-//! their replies are larger than [`SESSION_REPLIES_MAX_BYTES`]. It frees a tenth of the limit at a time, because finding these
-//! sessions scans the whole table.
+//! Each client session stores the reply to its last write. A trigger deletes the least recently used sessions once there are
+//! more than [`SESSIONS_MAX_COUNT`], or once their replies total more than [`SESSION_REPLIES_MAX_BYTES`]. It frees a tenth of
+//! the limit at a time, because finding these sessions scans the whole table.
 
 use aspen_model::limits::{SESSION_REPLIES_MAX_BYTES, SESSIONS_MAX_COUNT};
 

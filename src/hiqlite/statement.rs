@@ -33,9 +33,11 @@ impl Guard {
     }
 }
 
-/// Builds the SQL statement that applies `steps` and stores the session's reply, if all `guards` hold and the session allows the
-/// write. When executed, the statement returns one row per step, each with the write's revision. It returns no rows if a
-/// condition fails.
+/// Builds the SQL statement that applies `steps` if all `guards` hold. If a client session is given, the statement also stores
+/// the write's reply in it. The write then also requires that the session has not expired, and has not applied this sequence
+/// number or a later one.
+///
+/// When executed, the statement returns one row per step, each with the write's revision. It returns no rows if a condition fails.
 pub(super) fn statement(
     steps: &[Step],
     guards: &[Guard],

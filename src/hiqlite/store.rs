@@ -26,7 +26,7 @@ use super::{statement, unsupported};
 use crate::connection::{Fault, Link, pause};
 use crate::query::{Found, LastWrite, Seen, Span, Wanted};
 
-/// Reads and writes over Hiqlite.
+/// The `KeyValueStore` that serves reads and writes by sending SQL statements to Hiqlite.
 pub struct HiqliteStore(Arc<Link>, ReplyMemory);
 
 impl HiqliteStore {
@@ -66,7 +66,8 @@ impl HiqliteStore {
                     "the tables were just created".to_owned()
                 }
                 Err(Fault::NotApplied(reason)) => reason,
-                // Without a session, a retry cannot find out whether this attempt was applied.
+                // Fail instead of retrying. This attempt may have been applied, and without a client session a retry cannot
+                // detect that.
                 Err(Fault::Unknown(_)) if session.is_none() => return Err(unknown(deadline)),
                 Err(Fault::Unknown(reason)) => {
                     in_doubt = Some(deadline);
