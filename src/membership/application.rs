@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 /// not a member.
 pub const RETURNS_WITHIN_MS: u64 = 24 * 60 * 60 * 1_000;
 
-/// Returns whether a machine that is rejoining under a new node ID should become a voter. A machine is rejoining if it asked for
-/// its old ID to be removed within the last `RETURNS_WITHIN_MS`. Returns `None` otherwise.
+/// Returns whether a rejoining machine should become a voter under its new node ID, or `None` if the machine is not rejoining. A
+/// machine is rejoining if its old ID was removed at its request within the last `RETURNS_WITHIN_MS`.
 pub fn returns_to_vote(machine: &Machine, now_ms: u64) -> Option<bool> {
     let is_recent = now_ms.saturating_sub(*machine.healed_at_ms.last()?) < RETURNS_WITHIN_MS;
     machine.returns_to_vote.filter(|_| is_recent)
@@ -30,8 +30,8 @@ pub enum Cause {
     Empty,
     /// The machine's data files are corrupt.
     Corrupt,
-    /// The machine's data directory was rolled back to an older state. It lacks a process start, a vote or a committed entry
-    /// that other members have already seen from this machine.
+    /// The machine's data directory was rolled back to an older state. Other members have seen a process start, a vote or a
+    /// committed entry from this machine that the directory does not record.
     RolledBack,
     /// The machine's data directory was written by a node with a different node key.
     NewKey,
@@ -76,8 +76,8 @@ pub struct Held {
 }
 
 impl Held {
-    /// Returns a copy that says that the machine holds writes which its cluster lacks. This is encoded by setting the committed
-    /// index to `u64::MAX`, so that a leader of any release finds that entry missing from its own log.
+    /// Returns this value, changed to tell the leader that the machine holds writes which its cluster lacks. The change sets the
+    /// committed index to `u64::MAX`, so that a leader of any release finds that entry missing from its own log.
     #[must_use]
     pub fn diverged(self) -> Self {
         let unknown = LeaderIdOf::<TypeConfig> { term: 0, node_id: NodeId(0) };
@@ -130,9 +130,9 @@ impl ApplyCall {
         Some(self.position.filter(|position| position.log_id == log_id).unwrap_or(log_id.into()))
     }
 
-    /// Returns the sender's last log entry, with the hash of its log up to that entry. This applies only to a running node which
-    /// reports that it may hold writes that its cluster lacks. Returns `None` otherwise, because a machine that cannot start
-    /// Raft may not know all its entries.
+    /// Returns the sender's last log entry, with the hash of its log up to that entry. Returns `None` unless the sender is a
+    /// running node and reports that it may hold writes which its cluster lacks. The sender must be running, because a machine
+    /// that cannot start Raft may not know all its entries.
     pub fn whole_history(&self) -> Option<Position> {
         let Application { cause, held, .. } = self.application;
         let runs = matches!(cause, Cause::NoLeader | Cause::RolledBack | Cause::Disputed);

@@ -1,18 +1,22 @@
-//! The nodes that this node knows, and which keys it admits.
+//! Tracks the other nodes that this node knows, and decides by their public keys which of them may connect.
 //!
-//! A node is admitted if an operator declared it (`--peer`, `POST /peers`) or if it is a member. The members come from three
-//! sources: this node's log, a newer membership that a member has reported, and a membership that this node once signed but that
-//! its log lacks.
+//! A node may connect (is admitted) if an operator declared it as a peer (`--peer`, `POST /peers`), or if it is a member. This
+//! node learns the members from three sources:
 //!
-//! A process begins with [`KnownNodes::restore`], applies the setting `peers` with [`KnownNodes::apply_list`] at its start and
-//! at each reload, and then follows its log with [`KnownNodes::set_members`] and its state with
-//! [`KnownNodes::set_former_members`].
+//! - The member list in its own Raft log.
+//! - A newer member list that another member has reported.
+//! - A member list that this node once signed for a peer as proof of membership, but that is missing from its log, for example
+//!   after a rollback.
+//!
+//! At startup, a process calls [`KnownNodes::restore`]. It applies the setting `peers` with [`KnownNodes::apply_list`], at
+//! startup and at each reload. While running, it passes in the members from its log with [`KnownNodes::set_members`], and the
+//! removed members from its replicated state with [`KnownNodes::set_former_members`].
 //!
 //! # Invariants
-//! - A key that is neither declared nor a member's is never admitted.
-//! - A removed member is forgotten as a declared peer too. It stays out if it is in the settings of a node that restarts or
-//!   joins later, because the replicated state records who was removed. Only a declaration at runtime admits it again, until the
-//!   node's next start.
+//! - A public key that is neither declared nor a member's is never admitted.
+//! - Removing a member also drops its declaration as a peer. It stays refused even by a node that restarts or joins later with
+//!   that peer in its settings, because the replicated state records who was removed. Only a declaration at runtime admits it
+//!   again, until the declaring node's next start.
 //! - At most `PEERS_MAX_COUNT` past members are remembered. The one that left first is forgotten first.
 
 mod error;
@@ -33,25 +37,25 @@ pub use self::list::{AppliedPeers, Origin, PeerList, refuse_contradictions};
 pub use self::stored::Stored;
 use crate::members::Members;
 
-/// The other nodes that this node knows.
+/// The other nodes that this node knows and allows to connect: the members, and the peers that an operator has declared.
 #[derive(Clone, Debug)]
 pub struct KnownNodes {
     own: (NodeId, PublicKey),
     declared: BTreeMap<NodeId, NodeInfo>,
     /// The keys of the peers that were declared in the setting `peers`, as opposed to those declared at runtime.
     configured: BTreeSet<PublicKey>,
-    /// The keys that the settings declare as members. Their machines may ask the cluster for a node ID, whatever ID their
-    /// entries in `peers` name.
+    /// The public keys that the settings declare as members. A machine with such a key may ask the cluster for a node ID,
+    /// regardless of the ID in its `peers` entry.
     listed: BTreeSet<PublicKey>,
     /// The membership in this node's log.
     members: Members,
     /// The membership that another member has reported, if it is newer than the one in this node's log.
     vouched: Members,
-    /// A membership that this node once signed for a peer, but that its own log lacks, for example after its data directory was
-    /// rolled back. It is replaced if one of its members reports a newer membership.
+    /// A member list that this node once signed for a peer as proof of membership, but that is missing from its own log, for
+    /// example after its data directory was rolled back. It is replaced if a node on that list reports a newer one.
     lost: Members,
-    /// Keys that wait to be disconnected by the next `set_members`. Each was admitted only through a membership that a peer
-    /// reported, and a newer report omits it.
+    /// The public keys of nodes that the next `set_members` will return for disconnecting. Each was admitted only because a peer
+    /// reported it as a member, and that report has since been replaced or dropped.
     lapsed: BTreeSet<PublicKey>,
     /// The keys of all nodes that this node has known as members, kept so that a removed member is not admitted again. They are
     /// ordered by when they left, earliest first.
@@ -62,7 +66,7 @@ pub struct KnownNodes {
     is_former_current: bool,
 }
 
-/// The keys and the entries of `peers` that a change of the membership has made invalid.
+/// What a membership change has invalidated: the public keys to disconnect, and the outdated entries in the setting `peers`.
 #[derive(Debug, Default)]
 pub struct Dismissed {
     /// The keys that are no longer admitted, and must be disconnected.
@@ -129,8 +133,8 @@ impl KnownNodes {
         self.declared.remove(&node_id);
     }
 
-    /// Returns the key of the declared node `node_id`, if that node is neither a member nor in the setting `peers`. Only for
-    /// such a node does [`Self::forget`] end its admission.
+    /// Returns the public key of the declared peer `node_id`, if that peer is neither a member nor in the setting `peers`. Only
+    /// such a peer stops being admitted after [`Self::forget`].
     pub fn removable(&self, node_id: NodeId) -> Option<PublicKey> {
         let key = self.declared.get(&node_id)?.public_key;
         (!self.is_member(&key) && !self.configured.contains(&key)).then_some(key)
@@ -144,8 +148,8 @@ impl KnownNodes {
         self.declared.extract_if(.., is_in_the_way).map(|(_, info)| info.public_key).collect()
     }
 
-    /// Updates the known members to the membership in this node's log. Returns the keys and the entries of `peers` that this
-    /// makes invalid.
+    /// Replaces the known members with `members`, the membership in this node's log. Returns the public keys that must now be
+    /// disconnected, and the entries in the setting `peers` that are now outdated.
     pub fn set_members(&mut self, mut members: Members) -> Dismissed {
         let is_member = members.nodes.remove(&self.own.0).is_some_and(|own| own.public_key == self.own.1);
         let mut before = self.keys_of_members();
@@ -197,7 +201,8 @@ impl KnownNodes {
         self.info(by).map(|info| info.public_key).is_some_and(|key| self.vouched_by_key(&key, members))
     }
 
-    /// Whether this node would consider a membership with this log ID, if the node with this key reported it.
+    /// Whether this node would adopt a membership with the log ID `log_id`, if the node with the public key `key` reported it.
+    /// The membership must be newer than the known one, and come from a node that this node trusts to report it.
     pub(crate) fn would_believe(&self, key: &PublicKey, log_id: Option<LogId>) -> bool {
         self.is_newer_report(key, log_id) || self.lost.has_key(key) && log_id > self.lost.log_id
     }
@@ -219,12 +224,12 @@ impl KnownNodes {
         true
     }
 
-    /// Notes that the node with `key` still runs as `node_id`. If this node's log agrees, but a membership that a peer has
-    /// reported gives the key another ID, that report is dropped.
+    /// Handles evidence that the node with the public key `key` still runs as `node_id`. Drops the membership that a peer has
+    /// reported, if that report gives the key another ID while this node's log confirms `node_id`.
     ///
     /// Such a report may come from nodes that run on copied data directories, as in a restore test. It would keep the real
-    /// member out permanently. Dropping a true report does no harm: a refused node presents the memberships that members have
-    /// signed for it, so the report arrives again.
+    /// member out permanently. Dropping a true report does no harm, because the report arrives again: a node that is refused
+    /// presents the member lists that members have signed for it.
     pub fn note_running(&mut self, node_id: NodeId, key: &PublicKey) {
         if id_among([&self.members.nodes], key) == Some(node_id) && self.admitted(key) != Some(node_id) {
             self.lapsed.extend(std::mem::take(&mut self.vouched).keys());
@@ -259,12 +264,13 @@ impl KnownNodes {
         self.declared.get(&node_id)
     }
 
-    /// All known nodes.
+    /// The IDs of all other nodes that this node knows, both members and declared peers.
     pub fn ids(&self) -> BTreeSet<NodeId> {
         self.members().into_iter().chain(self.declared.keys().copied()).collect()
     }
 
-    /// The IDs of the other members, according to this node's log or to a membership that a peer has reported.
+    /// The IDs of the other members. They come from this node's log, from a membership that a peer has reported, and from one
+    /// that this node once signed but that its log lacks.
     pub fn members(&self) -> BTreeSet<NodeId> {
         [&self.members, &self.vouched, &self.lost]
             .into_iter()
@@ -293,8 +299,8 @@ impl KnownNodes {
         self.members.log_id.is_some() && self.ids().is_empty() && !self.was_member(key)
     }
 
-    /// Like [`Self::admitted`], but ignores `lost`, the membership that this node once signed but that its log lacks. That
-    /// membership may never have been committed.
+    /// Like [`Self::admitted`], but ignores `lost`, a member list that this node once signed for a peer but that is missing from
+    /// its log. That list may never have been committed.
     fn recorded_id(&self, key: &PublicKey) -> Option<NodeId> {
         id_among([&self.vouched.nodes, &self.members.nodes, &self.declared], key)
     }
@@ -322,8 +328,8 @@ impl KnownNodes {
         Ok(())
     }
 
-    /// Appends `keys` to `past_members` as its newest entries, and evicts the oldest entries beyond `PEERS_MAX_COUNT`. If such a
-    /// key is no member in the log, the next [`Self::set_members`] drops its peer declaration.
+    /// Appends `keys` to `past_members` as its newest entries, and evicts the oldest entries beyond `PEERS_MAX_COUNT`. If the
+    /// log does not list such a key as a member's, the next [`Self::set_members`] drops its peer declaration.
     pub fn remember_members(&mut self, keys: &[PublicKey]) {
         self.past_members.retain(|known| !keys.contains(known));
         self.past_members.extend(keys);
@@ -340,7 +346,8 @@ impl KnownNodes {
         Dismissed { keys, removed_entries, ignored: Vec::new() }
     }
 
-    /// Removes the declarations that contradict the membership.
+    /// Removes the peer declarations whose ID or public key contradicts the membership. Adds to `dismissed` the keys to
+    /// disconnect, and the entries in the setting `peers` that the operator must correct.
     fn undeclare_contradictions(&mut self, dismissed: &mut Dismissed) {
         for (node_id, info) in std::mem::take(&mut self.declared) {
             let key = info.public_key;

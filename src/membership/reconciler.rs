@@ -1,7 +1,8 @@
-//! The reconciler, which runs on the leader. It chooses the next step towards the declared membership, and answers machines that
-//! ask for a node ID (ADR 0056).
+//! The reconciler, which runs on the leader. It chooses the next membership change that brings the cluster closer to the members
+//! that the settings list. It also answers machines that ask for a node ID (ADR 0056).
 //!
-//! Both decisions follow from one [`view::View`] alone, so a new leader continues where the last one stopped.
+//! Both decisions depend only on a [`view::View`], the leader's current picture of the cluster. So a new leader continues where
+//! the last one stopped.
 
 pub mod contacts;
 mod lists;

@@ -1,19 +1,19 @@
-//! Lets a member prove its membership to a member that was down when it joined, without help from a third member.
+//! Lets a node prove its membership to a member that was down when the node joined, without help from a third member.
 //!
-//! Gossip cannot always do this, because it needs a running member that both know. So each node keeps a voucher from every
-//! member: the membership as that member knows it, signed in advance. A node also keeps the vouchers that those members hold, so
-//! the chain of signatures reaches members that it has never met. When a member rejects the node, the node presents all of its
-//! vouchers.
+//! Gossip cannot always do this, because it needs a running member that both know. So each node collects a voucher from every
+//! member in advance: the member list as that member knows it, with that member's signature. A node also keeps the vouchers that
+//! those members hold, so the chain of signatures reaches members that it has never met. When a member rejects the node, the
+//! node presents all of its vouchers.
 //!
 //! The caller passes in the functions that sign and verify.
 //!
 //! # Invariants
 //!
-//! - Another node's voucher counts only if this node knows its signer as a member. Its membership must also include this node,
-//!   and be newer than the known one. So a voucher cannot bring back a node whose removal is known, or that left before this
-//!   node joined.
-//! - A voucher that this node signed itself counts only if this node's history lacks that membership. Neither that voucher nor
-//!   the ones that build on it admit a node that was removed in this history.
+//! - This node accepts another node's voucher only if it knows the signer as a member. The voucher's member list must also
+//!   include this node, and be newer than the one that this node knows. So a voucher cannot bring back a node whose removal is
+//!   known, or that left before this node joined.
+//! - This node accepts a voucher that it signed itself only if its own history lacks that membership, for example after a
+//!   rollback. Neither that voucher nor the ones that build on it admit a node that was removed in this node's history.
 //! - A node keeps at most [`VOUCHERS_MAX_BYTES`] of vouchers. It stops checking a caller's vouchers at the first invalid signature.
 
 #[cfg(test)]
@@ -37,8 +37,8 @@ const VOUCHERS_MAX_COUNT: usize = 32;
 /// lists 25 members.
 pub const VOUCHERS_MAX_BYTES: u64 = 32 * 1024;
 
-/// A prefix of the bytes that are signed for a voucher (a signed membership). It keeps any other signature by the same key from
-/// passing as a voucher's. Must stay stable.
+/// A prefix of the bytes that are signed for a voucher (a signed membership). It prevents a signature that the same key made for
+/// another purpose from being accepted as a voucher. Must stay stable.
 const CONTEXT: &str = "aspen voucher 1";
 
 /// A function that checks a signature. Its arguments are the signer's public key, the message and the signature.
@@ -121,7 +121,7 @@ pub fn own_among(
 /// The result of looking up one index in a node's Raft log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Logged {
-    /// The entry with this ID.
+    /// The log has an entry at that index, with this log ID.
     Entry(LogId),
     /// The entry is purged.
     Purged,
@@ -136,7 +136,7 @@ pub fn history_lacks(known: &KnownNodes, voucher: &Voucher, logged: Logged) -> b
         Logged::Nothing => true,
         Logged::Entry(log_id) if log_id != voucher.log_id => true,
         // A matching log ID is not enough, because a rolled-back leader can write a different entry under the same ID. So the
-        // members are checked too.
+        // entry also counts as missing if the voucher lists a node that was never a member in this node's history.
         Logged::Entry(_) | Logged::Purged => voucher
             .members
             .values()

@@ -82,7 +82,7 @@ pub fn may_vote_without_log(agreed: Option<&Founding>, cluster_id: Option<Cluste
     agreed.is_some_and(|agreed| cluster_id.is_none_or(|own| own == agreed.cluster_id))
 }
 
-/// The view of each other initial member, or why it has not answered.
+/// For each other initial member, what it knows about the cluster's bootstrap, or why it has not answered.
 pub type Answers = BTreeMap<NodeId, Result<BootstrapView, String>>;
 
 /// Whether the answers of the other initial members allow the bootstrap.
@@ -95,7 +95,8 @@ pub enum Verdict {
     Ready(Option<ClusterId>),
 }
 
-/// Decides whether the cluster may be bootstrapped now, from this node's view (`own`) and the `answers` of the other initial members.
+/// Decides whether the cluster may be bootstrapped now. `own` is what this node knows about the bootstrap, and `answers` is what
+/// the other initial members know.
 pub fn verdict(own: &BootstrapView, founders: &Founders, answers: &Answers) -> Verdict {
     // Obstacles that waiting cannot remove are reported first.
     for (node_id, answer) in answers {

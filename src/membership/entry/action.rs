@@ -28,8 +28,8 @@ pub enum Secret {
     Own,
 }
 
-/// A join ticket. In the state machine, `S` only refers to a secret whose bytes the driver holds. The ticket is stored as JSON,
-/// which must stay stable.
+/// A join ticket, which lets a node join a cluster. `S` is the type of its secret. The state machine uses `Secret`, which only
+/// names a secret, because the driver that does the I/O keeps the bytes. The ticket is stored as JSON, which must stay stable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ticket<S = Secret> {
     /// The cluster that the ticket lets a node join.

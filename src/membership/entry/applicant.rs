@@ -108,8 +108,8 @@ pub(super) struct Applicant {
     /// Counts the attempts to get a new node ID, to choose the pause between them. A running node resets the count when it no
     /// longer needs an ID, or reloads its settings.
     pub attempts: u32,
-    /// The cluster that has refused this data directory as a copy, if writing the marker file for that refusal has failed. The
-    /// next attempt writes the file again.
+    /// The ID of a cluster that has refused this data directory as a copy of another node's. It is set only if writing the
+    /// marker file for that refusal has failed, so that the next attempt writes the file again.
     pub unmarked_copy_of: Option<ClusterId>,
     round: Option<Round>,
 }
@@ -126,12 +126,12 @@ struct Round {
 }
 
 impl Round {
-    /// Whether this machine may hold writes that the cluster lacks, according to its metadata or its marker file. Either record
-    /// may exist without the other. If this node detects the divergence, it writes the metadata first. If a leader detects it,
-    /// only the marker file is written.
+    /// Whether this machine may hold writes that the cluster `cluster_id` lacks. That is recorded in the machine's metadata or
+    /// in a marker file, and either record may exist without the other. If this node detects the extra writes itself, it updates
+    /// the metadata first. If a leader detects them, only the marker file is written.
     fn has_diverged(&self, cluster_id: ClusterId) -> bool {
         let records = [self.request.excluded_from, self.markers.get(&Marker::Diverged).copied()];
-        // An empty directory holds no writes, even if the marker was left in it.
+        // Ignore both records if the data directory is empty. It then holds no writes, even if a marker file was left in it.
         records.contains(&Some(cluster_id)) && self.request.application.cause != Cause::Empty
     }
 
@@ -204,8 +204,9 @@ impl Applicant {
 
     fn choose(&self, cx: &mut Context, round: &mut Round, mut found: Vec<Found>) -> Option<Outcome> {
         if round.is_copy() {
-            // The node is barred from voting only if a member objects to it. A node that just hears no leader keeps its vote,
-            // because the marker file may be left from an earlier data directory.
+            // Bar this node from voting only if a member is in contact with another process under the same node ID (`Disputed`).
+            // A node that just cannot reach a leader keeps its vote, because the marker file may be left from an earlier data
+            // directory.
             if round.request.application.cause == Cause::Disputed {
                 cx.act(Action::Store(Record::Copy));
             }
@@ -223,8 +224,8 @@ impl Applicant {
         if !found.is_empty() && !found.iter().any(|member| may_apply_to(cause, member)) {
             return Some(Outcome::Unknown);
         }
-        // A machine with neither a declared member list nor a join ticket asks only members that already know its key. A new one
-        // therefore waits for an operator to add it.
+        // If the machine's settings list no members and it has no join ticket, it asks only members that already know its key. A
+        // new machine then waits for an operator to add it.
         let seeks_cluster = cx.settings.declares_members || self.ticket.is_some();
         found.retain(|member| may_apply_to(cause, member) && (seeks_cluster || member.knows_caller));
         match found.iter().map(|member| member.cluster_id).collect::<BTreeSet<_>>().len() {
@@ -320,25 +321,26 @@ impl Applicant {
 /// Call this before writing the marker file. After a power cut between the two writes, the copy then cannot vote, and asks for
 /// an ID again. With only the marker file, it could vote.
 fn bar_copy(cx: &mut Context, cause: Cause) {
-    // `NoLeader` covers a copy that was made before its original got a new node ID. No member objects to such a copy: it just
-    // hears no leader.
+    // `NoLeader` covers a copy that was made before the original node got a new node ID. No member disputes the old ID that such
+    // a copy uses, so the copy only notices that no leader contacts it.
     if matches!(cause, Cause::Disputed | Cause::NoLeader) {
         cx.act(Action::Store(Record::Copy));
     }
 }
 
-/// Clears this node's diverged state, once a leader has shown that it has all of the node's entries.
+/// Clears the records that this node may hold writes which its cluster lacks. Called once a leader has shown that it has all of
+/// the node's log entries.
 ///
 /// The marker files are deleted first, and the record in the metadata second. After a power cut in between, the node recreates
 /// the marker file from that record, and asks the leader again.
 ///
-/// Once the record is cleared, the node restarts, because a starting node asks the other members before it votes. They may still
-/// prove that it was rolled back.
+/// Once the record is cleared, the node restarts, because a starting node checks with the other members before it votes. Those
+/// members may still prove that its data directory was rolled back.
 fn end_divergence(cx: &mut Context, request: &Request) {
     cx.log(Level::Info, "the leader has all entries of this node, so it is no longer diverged".to_owned());
     cx.act(Action::Store(Record::NoMarkers));
-    // If this node detected its divergence only after sending the request, it stays diverged: the leader may not have compared
-    // those entries.
+    // Clear the record in the metadata only if it already existed when the request was sent. If this node detected its extra log
+    // entries later, the leader may not have compared them.
     if request.excluded_from.is_some() {
         cx.actions.extend([Action::Store(Record::NotDiverged), Action::Restart]);
     }

@@ -28,13 +28,13 @@ pub type Markers = BTreeMap<Marker, ClusterId>;
 /// The settings that decide how this machine joins its cluster and stays a member.
 #[derive(Clone, Debug, Default)]
 pub struct Settings {
-    /// This machine's key.
+    /// This machine's public key.
     pub key: PublicKey,
     /// The setting `peers`.
     pub peers: Vec<Peer>,
     /// The setting `initial_cluster`, sorted.
     pub names: Vec<String>,
-    /// Whether an entry of `peers` has a host name.
+    /// Whether any entry of the setting `peers` gives its address as a host name.
     pub has_host_names: bool,
     /// Whether the node may form a new cluster. False with the setting `bootstrap = "manual"`.
     pub may_bootstrap: bool,
@@ -66,7 +66,7 @@ pub struct Directory {
     pub id_was_assigned: bool,
     /// The other nodes that this node knows.
     pub peers: Vec<Peer>,
-    /// The keys of all nodes that this node has known as members, including the current members.
+    /// The public keys of all nodes that this node has known as members, including the current members.
     pub past_members: Vec<PublicKey>,
     /// The cluster bootstrap that this node has agreed to, as one of the initial members.
     pub founding: Option<Founding>,

@@ -76,8 +76,11 @@ pub enum Failure {
     /// An initial member got a new key before the bootstrap. This node has stored that key, and must restart to use it.
     #[error("an initial member was replaced before the cluster was bootstrapped: start this node again")]
     InitialMemberReplaced,
-    /// A running node failed to store one of these: the keys found at the host names, that its data directory is a copy, or that
-    /// it is no longer diverged.
+    /// A running node failed to write one of these to its data directory:
+    ///
+    /// - The public keys that it found at the host names in `initial_cluster`.
+    /// - The record that the directory is a copy of another node's.
+    /// - The record that the node no longer holds writes which its cluster lacks.
     #[error("{0}")]
     NotStored(String),
 }

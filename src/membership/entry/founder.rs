@@ -1,8 +1,8 @@
 //! Bootstraps a cluster with the initial members, in whatever order they start.
 //!
-//! Each node polls all others. The node with the lowest ID bootstraps, and only once every other node has answered that it names
-//! the same initial members and has no log. Before that, each node stores its agreement to the bootstrap, which holds only for
-//! its present data directory. After a crash at any point, the same steps are repeated.
+//! Each initial member polls all the others. Only the one with the lowest ID bootstraps the cluster. It first waits until all
+//! the others have answered that they list the same initial members and have no Raft log. Each node then stores its agreement to
+//! the bootstrap, which is valid only for its current data directory. After a crash at any point, the same steps are repeated.
 //!
 //! # Invariants
 //! At most one cluster results: only one node may bootstrap it, and only while no node has a log. A node that has lost its disk

@@ -1,10 +1,11 @@
-//! Tracks which member answers at each host name in `initial_cluster`.
+//! Tracks which member answers at each host name in `initial_cluster`, by polling the names.
 //!
-//! A name whose member is unknown or not connected is polled often. The poll also tells a new node at that host which name it
-//! has. The other names are polled at the start, when a member connects or changes its address, and once a minute.
+//! A name is polled often while its member is unknown or not connected. Such a poll also lets a new node at that host learn its
+//! own name. The other names are polled at startup, when a member connects or changes its address, and once a minute.
 //!
 //! # Invariants
-//! A node changes its stored initial members only if it has no log, and all of them answer that they have no log either.
+//! A node changes its stored list of initial members only if it has no Raft log, and all initial members answer that they have
+//! none either.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -41,8 +42,8 @@ pub(super) const MISMATCH_REPORTED_AFTER: Duration = Duration::from_secs(30);
 #[derive(Default)]
 pub(super) struct NameWatch {
     is_polling: bool,
-    /// The result of the last poll. It is evaluated only at the next `tick`, with a fresh view of the node, because the node may
-    /// have got a Raft log during the poll.
+    /// The result of the last poll of the host names. It is evaluated only at the next `tick`, against the node's state at that
+    /// time, because the node may have got a Raft log during the poll.
     poll: Option<Vec<Polled>>,
     due: Duration,
     /// When this node, as a member, last began a poll of all host names.
@@ -170,7 +171,7 @@ fn mismatch(node: &Observation, name: &str, reached: &[Reached]) -> Option<Strin
 
 fn record(cx: &mut Context, node: &Observation, poll: &[Polled]) {
     let directory = &node.directory;
-    // This node counts itself as a member even before its log does, so that it keeps its host name while it joins.
+    // This node counts itself as a member even before its Raft log lists it as one, so that it keeps its host name while it joins.
     let members: Vec<PublicKey> = node.members.keys().copied().chain([directory.key]).collect();
     let lead = |(name, reached): &Polled| {
         let is_taken = directory.keys.get(name).is_some_and(|holder| members.contains(holder));

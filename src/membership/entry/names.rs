@@ -1,8 +1,9 @@
-//! How a running node answers nodes that dial its host name from `initial_cluster`, and how each host name is assigned to a
-//! member's key.
+//! Maps each host name in `initial_cluster` to a member's public key. Also decides how a running node answers other nodes that
+//! dial its host name.
 //!
 //! # Invariants
-//! - A member loses its name only in exchange for another one. Stale DNS therefore leaves no member without a name.
+//!
+//! - A member loses its host name only in exchange for another one. Stale DNS therefore leaves no member without a name.
 //! - Knowing the cluster secret does not admit a key that an operator has removed.
 
 use std::collections::BTreeSet;
@@ -36,7 +37,7 @@ pub enum NameRefusal {
     )]
     Barred(PublicKey),
     /// The caller would replace a member, but the leader runs an older release. That leader would make the caller a voter while
-    /// the replaced member still has its vote.
+    /// the replaced member is still a voter too.
     #[error("the leader runs an older release, so only it can replace a member")]
     OlderLeader,
     /// The caller's host name belongs to a member that still runs.
@@ -147,9 +148,9 @@ pub(crate) fn member_at(
     }
 }
 
-/// Merges the results of a poll into `keys`, the recorded key of each host name. `leads` has the key that answered at each name.
-/// Names that are not in `names` are dropped. A name that a member holds gets another key only if members have swapped their
-/// names.
+/// Updates `keys`, the recorded public key for each host name, from `leads`, the key that answered at each name in a poll. Drops
+/// host names that are not in `names`. A name that is recorded for a current member gets another key only if members have
+/// swapped their names.
 pub fn assign(keys: &mut Keys, names: &[String], members: &[PublicKey], leads: &Keys) {
     keys.retain(|name, _| names.contains(name));
     let is_moved = |(name, key): &(&String, &PublicKey)| {

@@ -1,8 +1,11 @@
-//! Gets a node ID from the cluster for a new data directory. There are three ways: with a join ticket, with the host names in
-//! `initial_cluster` and the cluster secret (ADR 0052), or by the node's key.
+//! Gets a node ID from the cluster for a new data directory. The node can present any of these:
 //!
-//! A ticket that is left in the settings eventually stops working, and must not block the other two ways then. Without a ticket
-//! the node waits without a timeout, because the other machines may be installed days later.
+//! - A join ticket.
+//! - Its host name from `initial_cluster`, with the cluster secret (ADR 0052).
+//! - Its public key.
+//!
+//! A ticket that is left in the settings eventually stops working, and the node must then still try the other two ways. Without
+//! a ticket the node waits without a timeout, because the other machines may be installed days later.
 //!
 //! # Invariants
 //!

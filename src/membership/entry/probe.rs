@@ -25,8 +25,8 @@ pub struct Found {
     pub knows_caller: bool,
 }
 
-/// A search for members that this machine can ask for a new node ID. The driver asks these nodes, and any others that it knows,
-/// which cluster they belong to.
+/// A search for members that this machine can ask for a new node ID. The driver, which does the I/O, asks the nodes in `nodes`
+/// and any others that it knows which cluster they belong to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Probe {
     /// The nodes to ask, collected from the data directory, the setting `peers` and the join ticket.
@@ -50,9 +50,9 @@ impl Probe {
     }
 }
 
-/// Whether the machine may ask this member for a new node ID. An empty machine, or one with a new key, may ask any member.
-/// Otherwise the member's cluster must have admitted the machine's key before. A cluster that has the same cluster ID but never
-/// admitted the key is a fork, and must not make the machine move its data aside.
+/// Whether the machine may ask `member` for a new node ID. A machine with an empty data directory or a new public key may ask
+/// any member. Any other machine may ask only if the member's cluster has admitted its key before. A cluster with the same
+/// cluster ID that never admitted the key is a fork, and must not make the machine move its data aside.
 pub(super) fn may_apply_to(cause: Cause, member: &Found) -> bool {
     #[cfg(madsim)]
     if planted::has(Bug::HealsIntoFork) {

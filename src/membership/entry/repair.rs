@@ -12,8 +12,12 @@ use crate::application::{Cause, Held};
 /// files, the node stops repairing by itself.
 pub(super) const REPAIRS_MAX_COUNT: usize = 3;
 
-/// Whether this member has got a new key, and may therefore ask for a new node ID. The key must differ from the one in the data
-/// directory, and `peers` must declare it as a member's. Healing must be on, and the cluster must have other members.
+/// Whether this member's key pair was replaced, so that it may ask for a new node ID. All of these must hold:
+///
+/// - The public key differs from the one in the data directory.
+/// - The setting `peers` declares the new key as a member's.
+/// - The setting `healing` is on.
+/// - The cluster has other members.
 pub fn has_new_key(settings: &Settings, directory: &Directory) -> bool {
     directory.key != settings.key
         && settings.heals

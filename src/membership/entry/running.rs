@@ -1,7 +1,7 @@
 //! Keeps a running node in its cluster: completes its bootstrap or its join, and asks for a new node ID whenever it needs one.
 //!
-//! The node's state is checked at short intervals. Each check starts the rounds of calls that are due. These run concurrently,
-//! so a host that is down delays only the round that calls it.
+//! The node's state is checked at short intervals. Each check starts the tasks that are due, such as polling the host names or
+//! asking for an ID. These tasks run concurrently, so a host that is down delays only the task that calls it.
 
 use std::time::Duration;
 
@@ -37,7 +37,8 @@ pub(super) struct Running {
     applicant: Applicant,
     /// The join ticket with which this node asks to be added to the membership. It is `None` once the node has been added.
     joining: Option<Ticket>,
-    /// Whether a round of calls is in progress: a request for a new node ID if one is needed, and then a request to be added.
+    /// Whether a request for a new node ID, or the request to be added to the membership that follows it, is in progress. No new
+    /// request for an ID starts meanwhile.
     is_calling: bool,
     /// When the node next checks whether to ask for a new ID or to be added.
     due: Duration,
@@ -117,8 +118,8 @@ impl Running {
             }
             Event::NotStored(_, reason) => cx.act(Action::Fail(Failure::NotStored(reason))),
             event => {
-                // The driver holds only one issued ticket secret, and a newly issued ticket overwrites it. So the node stops
-                // using the previously issued ticket to join.
+                // If a member has just issued a new join ticket, stop joining with the previously issued one. The driver keeps
+                // the secret of only one issued ticket, so the old secret has been overwritten.
                 let is_issued = matches!(event, Event::Issued(Ok(())));
                 self.joining.take_if(|ticket| is_issued && ticket.secret == Secret::Issued);
                 if let Some(outcome) = self.applicant.step(cx, event) {
@@ -175,7 +176,7 @@ impl Running {
         }
     }
 
-    /// Forgets the join ticket once the node is a member, because a ticket with uses left could undo a later removal.
+    /// Forgets the join ticket once the node is a member. Otherwise the node could use the ticket to join again after being removed.
     fn joined(&mut self) {
         (self.joining, self.applicant.ticket) = (None, None);
     }
@@ -198,8 +199,9 @@ impl Running {
         };
         let directory = &node.directory;
         let cause = application.cause;
-        // This initial member may agree to a bootstrap while its request for an ID is in progress. The request may then find the
-        // new cluster before its first election, so a missing leader is no reason to report a problem.
+        // An initial member with an empty data directory may agree to a bootstrap while its request for a node ID is in
+        // progress. That request may then find the new cluster before its first election. So in this case a missing leader is
+        // expected, and is not reported as a problem.
         let may_yet_agree = cause == Cause::Empty && self.founder.is_some() && !self.has_found_cluster;
         let is_expected = directory.id_was_assigned || directory.founding.is_some() || may_yet_agree;
         self.may_be_member = cause == Cause::Disputed
@@ -253,11 +255,12 @@ impl Running {
     }
 }
 
-/// Returns the change to make to the data directory's marker files, if any. A diverged node writes its `Diverged` marker. A node
-/// that has caught up with a leader deletes all markers.
+/// Returns the change to make to the data directory's marker files, if any. A node that holds writes which its cluster lacks
+/// writes the `Diverged` marker. Otherwise, a node that has caught up with a leader deletes all markers.
 fn marker(node: &Observation) -> Option<Record> {
     match node.directory.diverged_from() {
-        // The divergence is also stored in a marker file, which survives a corruption of the metadata.
+        // The metadata records that this node holds writes which its cluster lacks. Store that in a marker file too, so that it
+        // survives a corruption of the metadata.
         Some(cluster_id) => Some(Record::Marker(Marker::Diverged, cluster_id)),
         // A member that has caught up is neither diverged nor a copy. A leftover marker file would keep it from ever getting a
         // new node ID.

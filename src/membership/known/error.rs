@@ -1,4 +1,4 @@
-//! Why a declared node is not admitted.
+//! The errors for a peer that a ticket or the setting `peers` declares, but that this node refuses to admit.
 
 use aspen_model::{NodeId, Peer, PublicKey};
 

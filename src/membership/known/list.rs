@@ -1,9 +1,11 @@
-//! Applies the setting `peers` to the known nodes.
+//! Applies the setting `peers`, a list of node IDs, public keys and addresses, to the nodes that this node knows.
 //!
 //! # Invariants
-//! - The membership overrides the list. An entry that contradicts it is reported and admits no key, whichever came first.
-//! - The list overrides earlier declarations of nodes that are not members, so a wrong entry can be corrected.
-//! - No entry takes away the address at which a member was last reached.
+//!
+//! - The cluster's membership overrides `peers`. An entry that contradicts the membership is reported and its key is not
+//!   admitted, whichever of the two this node learned first.
+//! - `peers` overrides earlier declarations of nodes that are not members, so a wrong entry can be corrected.
+//! - No entry of `peers` removes the address at which a member was last reached.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,7 +33,7 @@ pub struct PeerList {
 pub enum Origin {
     /// The node is in no cluster yet.
     NoCluster,
-    /// The node chose its ID at its start, and the cluster did not assign it.
+    /// The node is in a cluster, under a node ID that it chose itself at startup. The cluster did not assign the ID.
     OwnId,
     /// The node joined an existing cluster, which assigned the node's ID and sent it the list of members.
     AssignedId,
@@ -53,16 +55,17 @@ impl Origin {
 pub struct AppliedPeers {
     /// The entries of `peers` that were not applied, each with the reason to report.
     pub ignored: Vec<IgnoredPeer>,
-    /// The keys that must be disconnected, because the new list has overridden the declarations that admitted them.
+    /// The public keys whose connections must be closed, because the new `peers` list has replaced the declarations that
+    /// admitted them.
     pub replaced: Vec<PublicKey>,
 }
 
-/// Fails if an entry of `peers` was ignored because it contradicts another node's ID or key. This is meant for a node that is in
-/// no cluster yet. Such a node has no membership from which to learn whether the entry is wrong.
+/// Fails if any entry of `peers` was ignored, unless the entry only has this node's own key under another ID. This is meant for
+/// a node that is in no cluster yet. Such a node has no membership from which to learn whether the entry is wrong.
 ///
 /// # Errors
 ///
-/// The first contradiction.
+/// The reason why the first such entry was ignored.
 pub fn refuse_contradictions(ignored: &[IgnoredPeer]) -> Result<(), DeclareError> {
     // An entry with this node's key under another ID is tolerated, because a key may be added to the cluster again under a new ID.
     let contradiction = ignored.iter().find(|entry| !matches!(entry.reason, DeclareError::EntryOwnKey(_)));
@@ -80,8 +83,8 @@ impl KnownNodes {
         self.configure(peers)
     }
 
-    /// Sets the keys that the settings declare as members. If a key is no longer in `keys` and has not joined the cluster, its
-    /// peer declaration is dropped.
+    /// Sets the public keys that the settings list as members. Also drops the peer declaration of each node that was listed
+    /// before, is missing from `keys`, and has not joined the cluster.
     fn set_listed(&mut self, keys: BTreeSet<PublicKey>) {
         let mut declared = std::mem::take(&mut self.declared);
         declared.retain(|id, info| {

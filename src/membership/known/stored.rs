@@ -57,8 +57,8 @@ impl KnownNodes {
         Ok((known, left_out))
     }
 
-    /// Admits the initial members that were found at the host names in `initial_cluster`. Called if the node has not seen a
-    /// membership yet.
+    /// Admits the cluster's initial members, which were found at the host names in the setting `initial_cluster`. Called only if
+    /// this node has not seen a membership yet.
     fn declare_initial_members(&mut self, initial: &BTreeMap<NodeId, NodeInfo>) -> Result<(), DeclareError> {
         // The stored peers with these IDs are dropped first, because an initial member may have got a new key since they were stored.
         self.declared.retain(|node_id, _| !initial.contains_key(node_id));

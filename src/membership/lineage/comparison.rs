@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 pub struct Question {
     /// The last entry that the follower knows to be committed.
     pub committed: Position,
-    /// The follower's uncommitted entries to check: for each leader that wrote some of them, the last one.
+    /// A sample of the follower's uncommitted entries: the last one that each leader wrote.
     pub tail: Vec<Position>,
 }
 
@@ -43,8 +43,8 @@ pub enum Outcome {
     Same,
     /// The comparison proves nothing, for example because the leader has changed meanwhile.
     Inconclusive,
-    /// The leader's data directory was rolled back: it lacks entries that it wrote itself. It has committed nothing in their
-    /// place yet.
+    /// The leader's data directory was rolled back: the leader lacks entries that it wrote itself. It has not yet committed
+    /// other entries at their indexes.
     LeaderRolledBack,
     /// The follower holds entries that may have been acknowledged to clients, and the cluster has gone on without them.
     Diverged,
@@ -53,7 +53,8 @@ pub enum Outcome {
 /// The result of a follower's lookup, in its own history, of the log entries that the leader's `Reply` names.
 #[derive(Clone, Copy, Debug)]
 pub struct Checked {
-    /// An entry of [`Reply::shorter`] that the follower has with the same log ID, but with another hash.
+    /// An entry from the leader's [`Reply::shorter`] for which the follower has the same log ID but a different hash. Such an
+    /// entry shows that the two logs conflict.
     pub twin: Option<LogId>,
     /// Whether the follower's history has the leader's last committed entry, [`Reply::committed`].
     pub has_leaders_commits: bool,
@@ -66,8 +67,8 @@ pub fn decide(vote: &Vote, question: &Question, reply: &Reply, checked: Checked)
         return Outcome::Inconclusive;
     }
     let committed = (reply.relations[0] != Relation::Contains).then_some(question.committed.log_id);
-    // A leader may lack an earlier leader's uncommitted entries, which Raft truncates. Lacking an entry that it wrote itself is
-    // a conflict.
+    // A leader may lack an earlier leader's uncommitted entries: Raft then truncates them on the follower. It is a conflict only
+    // if the leader lacks an entry that it wrote itself, or has the same log ID with a different hash.
     let tail = question.tail.iter().zip(&reply.relations[1..]).find(|(position, relation)| match relation {
         Relation::Contains => false,
         Relation::Lacks => position.log_id.leader_id == *leader,

@@ -1,12 +1,12 @@
-//! Remembers how far another node has progressed, and checks each process of that node against this record. A process that is
-//! behind the record proves that its data directory was rolled back.
+//! Detects that another node's data directory was rolled back. This node remembers the furthest log position and vote that the
+//! other node has reported. If a process (one run) of that node later reports less, its directory was rolled back.
 //!
 //! # Invariants
 //!
-//! - Nothing is remembered that a power cut could undo: the uncommitted end of a log never counts.
-//! - A new process does not replace the remembered one until it has finished its startup checks and its history has been
-//!   compared. It may run on a copy of a data directory whose original also runs.
-//! - A message proves nothing if a later message may have arrived before it.
+//! - Only progress that survives a power cut is remembered, so uncommitted log entries never count.
+//! - A new process may run on a copy of the data directory while the original still runs. So it replaces the remembered process
+//!   only after it has finished its startup checks and the two nodes have compared their logs.
+//! - A message proves no rollback if a newer message from the same node may have overtaken it.
 
 #[cfg(test)]
 mod tests;
@@ -26,8 +26,9 @@ pub(super) struct Evidence {
     /// A newer process of the other node, which was accepted provisionally. It replaces `known` only once it reports its durable
     /// log position.
     on_trial: Option<Process>,
-    /// The boot ID of a process that was rolled back, but is exempt from exclusion. Its log was already ahead of this node's
-    /// before the two nodes compared their histories. The exemption lasts even after this node catches up.
+    /// The boot ID of a process of the other node that was rolled back, but is not excluded from the cluster for that. It is
+    /// exempt because its log was already ahead of this node's before the two nodes compared their histories. The exemption
+    /// lasts even after this node catches up.
     pub outgrown_by: Option<u64>,
     /// Whether the process in `known` has itself reported the committed entry that is recorded there. If false, the entry was
     /// carried over from the node's previous process. The new process may then report a lower commit index without a rollback,
@@ -75,15 +76,15 @@ impl Evidence {
             return Weight::UpToDate;
         };
         let is_behind = if next.boot == known.boot {
-            // A virtual machine that resumes from an old snapshot keeps its boot ID, and its log may grow back. So its commit
-            // position is compared too.
+            // The same boot ID does not rule out a rollback: a virtual machine that resumes from an old snapshot keeps it. That
+            // machine's log may also have regained its old length, so its last committed entry is compared too.
             let committed = other.testimony.as_ref().map(|it| it.committed.map(|position| position.log_id));
             let committed =
                 committed.filter(|_| self.has_told).map(|log| DurablePosition { log, ..next.reached });
             [Some(next.reached), committed].iter().flatten().any(|now| now.lacks(&known.reached))
         } else {
-            // `acknowledged` is ignored for a process that is already accepted, which may have acknowledged more since it made
-            // its introduction.
+            // `acknowledged` is ignored for a process that is already accepted. That process may have acknowledged more entries
+            // since it sent `other`, and would wrongly look rolled back.
             let acknowledged =
                 DurablePosition { log: acknowledged.filter(|_| !self.has_accepted(next)), vote: None };
             next.starts <= known.starts
@@ -94,8 +95,9 @@ impl Evidence {
         if is_behind { Weight::Behind(known) } else { Weight::UpToDate }
     }
 
-    /// Records an accepted process of the other node. A process in the stage `Asking` or `Disputed` may run on a copied data
-    /// directory, so it does not replace `known` yet.
+    /// Records that this node has accepted `other.process`, which normally replaces the remembered process in `known`. If the
+    /// process is still in its startup checks (stage `Asking` or `Disputed`), it is recorded only provisionally, because it may
+    /// run on a copied data directory.
     pub fn accept(&mut self, other: &Introduction, began: Instant, now: Instant) {
         let is_known = self.known.is_some_and(|known| is_same(&known, &other.process));
         if is_known || other.testimony.as_ref().is_some_and(|it| it.stage.waits()) {
@@ -141,7 +143,8 @@ impl Evidence {
                 None => self.replace(on_trial),
             }
         }
-        // Another process of the node may have been accepted since.
+        // A report from any process but the remembered one is ignored. Another process of the same node may have been accepted
+        // since the reporting one connected.
         let Some(known) = self.known.as_mut().filter(|known| known.boot == boot) else { return reached };
         if !reached.lacks(&known.reached) {
             (known.reached, self.has_told) = (reached, true);
@@ -154,7 +157,8 @@ impl Evidence {
     }
 
     fn replace(&mut self, next: Process) {
-        // The previous process's log position is kept, because a new process reports the end of its log, which may be uncommitted.
+        // The remembered log position is carried over from the previous process. The new process's own position is not used,
+        // because it is the end of its log, which may be uncommitted.
         let log =
             self.known.filter(|known| known.incarnation == next.incarnation).and_then(|it| it.reached.log);
         self.has_told = false;
@@ -168,9 +172,11 @@ fn is_same(one: &Process, other: &Process) -> bool {
     (one.incarnation, one.boot) == (other.incarnation, other.boot)
 }
 
-/// Whether the process `next` runs on a copy of the data directory that was made before the process `known` started. The start
-/// count cannot always show this, because restarting the copy raises its count. So this checks whether `boots`, the recent boot
-/// IDs of `next`, has a different ID for the start of `known`.
+/// Whether the process `next` runs on a copy of the data directory that was made before the process `known` started.
+///
+/// Comparing start counts cannot always show this, because each restart of the copy raises its count. So this uses `boots`, the
+/// boot IDs of the directory's recent starts, newest first. It returns true if the start with the same number as `known` has a
+/// different boot ID there.
 fn is_forgotten(known: &Process, next: &Process, boots: &[u64]) -> bool {
     let starts_ago = next.starts.checked_sub(known.starts).and_then(|ago| usize::try_from(ago).ok());
     starts_ago.and_then(|ago| boots.get(ago)).is_some_and(|boot| *boot != known.boot)

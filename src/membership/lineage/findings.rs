@@ -65,7 +65,8 @@ pub fn rolled_back(node_id: NodeId) -> String {
     format!("the data directory of node {node_id} was rolled back")
 }
 
-/// Describes, for a message, how `witness` knows that the data directory of `node_id` was rolled back.
+/// Returns the part of a message that says how the rollback of node `node_id` was detected. `witness` is the node that detected
+/// it. If `witness` is `node_id` itself, the node is a copy whose original kept running.
 pub fn shown_by(witness: NodeId, node_id: NodeId) -> String {
     match witness == node_id {
         true => "its original has run on since it was copied".to_owned(),
@@ -138,10 +139,11 @@ impl Participation {
         barred.extend((self.stage() == Stage::Barred).then_some(own.node_id()));
         barred.retain(|node_id| own.is_voter(*node_id));
         barred.sort_unstable();
-        // This node's membership may be outdated, so no recovery is advised while another node reports a working leader.
+        // Recovery is not advised while another node reports a working leader. The voters counted here come from this node's
+        // membership, which may be outdated.
         let is_served = self.testimonies().any(|(_, it)| it.prospect == Prospect::Serves);
-        // A sole voter is not advised to recover. Its rollback can only have been proven by a newer history, and other nodes may
-        // be serving that history without this node's knowledge.
+        // A sole voter is not advised to recover either. Only a node with a newer history can have proven its rollback, and
+        // other nodes may still be serving that history without this node's knowledge.
         if own.is_quorum(|voter| !barred.contains(&voter))
             || is_served
             || own.has_leader

@@ -45,7 +45,7 @@ const PROOFS_MAX_COUNT: usize = 16;
 /// The timeouts and intervals that `Participation` uses to decide whether this node votes and serves.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
-    /// The timeout of one poll of the other nodes.
+    /// The timeout of one poll, in which this node asks the other nodes whether it was rolled back.
     pub ask: Duration,
     /// The leader's heartbeat interval.
     pub heartbeat: Duration,
@@ -54,8 +54,8 @@ pub struct Timing {
 }
 
 impl Timing {
-    /// How long another node's answer stays valid. One poll of the other nodes takes up to `ask`, and the answer must outlast
-    /// one failed poll.
+    /// How long another node's answer to a poll stays valid: 2.5 times the poll timeout `ask`. That keeps the answer valid if
+    /// the next poll fails.
     fn fresh(&self) -> Duration {
         self.ask * 5 / 2
     }
@@ -136,7 +136,7 @@ pub enum Event<'a> {
     /// A member has answered with the furthest durable position that this node has ever reported to it. If this node now lacks
     /// that position, its data directory was rolled back.
     Reminded(NodeId, DurablePosition),
-    /// This node has compared its log with that of a leader.
+    /// This node has compared its log with the log of the leader that has this public key and node ID.
     Compared(PublicKey, NodeId, Outcome),
     /// With `true`, the members now reject this node because it was removed from the cluster. With `false`, they have stopped
     /// doing so.
@@ -197,7 +197,8 @@ pub struct Participation {
     deferring_since: Option<Instant>,
     pub(super) objection: Option<(Objection, Instant)>,
     proofs: Proofs,
-    /// Whether a leader has shown that it has the whole history of this diverged node.
+    /// Whether this node, which was excluded as diverged, may take part again after its next start. Set once a leader has shown
+    /// that it has all of this node's log entries.
     has_divergence_ended: bool,
     /// The members that may not have received this node's newest rollback proof yet. They are polled even if they are connected.
     untold: BTreeSet<PublicKey>,
@@ -282,8 +283,8 @@ impl Participation {
         self.stage
     }
 
-    /// Whether this node is held back only on suspicion of being a copy: a member still hears from an earlier process with this
-    /// node's ID. That suspicion proves no loss of data.
+    /// Whether this node's only obstacle to voting and serving is a suspicion that it runs on a copied data directory. The
+    /// suspicion arises when a member still hears from an earlier process with this node's ID. It proves no loss of data.
     pub fn is_taken_for_copy(&self) -> bool {
         self.proofs.exclusion.is_none() && matches!(self.objection, Some((Objection::Copy(_), _)))
     }
@@ -305,8 +306,9 @@ impl Participation {
         let mut proofs = self.proofs.clone();
         if let Some((_, own)) = proofs.owner.filter(|_| self.has_divergence_ended) {
             proofs.exclusion = None;
-            // Drops the rollback proofs that this node has made against other nodes. Under release 0.1.4, a diverged node makes
-            // such proofs against intact members, based on positions from the other history.
+            // Drops the proofs in which this node has declared other nodes rolled back, because they may be wrong. Under release
+            // 0.1.4, a diverged node creates such proofs against intact members, by comparing them with log positions from an
+            // abandoned history.
             proofs.known.retain(|proof| proof.witness != own || proof.node_id == own);
         }
         proofs
@@ -342,8 +344,8 @@ impl Participation {
             && !introduction.is_some_and(|it| self.is_barred(it))
     }
 
-    /// Whether this node's polls go to all known nodes. They do until it has caught up with a leader, and whenever its stage is
-    /// not `Member`. Otherwise connected members need not be polled.
+    /// Whether this node's polls about rollbacks must go to all known nodes, including the members that are already connected.
+    /// True until this node has caught up with a leader, and whenever its stage is not `Member`.
     pub fn asks_all(&self) -> bool {
         !self.has_caught_up || self.stage != Stage::Member
     }
@@ -374,12 +376,12 @@ impl Participation {
         })
     }
 
-    /// The nodes of this cluster that have lately reported on their log and stage, each with that report.
+    /// Returns the nodes of this cluster that have recently reported on their log, each with its report.
     pub(super) fn testimonies(&self) -> impl Iterator<Item = (&Witnessed, &Testimony)> {
         self.witnessed.values().filter_map(|it| Some((it, it.introduction.testimony.as_ref()?)))
     }
 
-    /// The nodes that have lately answered, and have committed other entries than this node.
+    /// Returns the nodes that have recently answered and whose committed entries conflict with this node's, each with its report.
     pub(super) fn differing(&self) -> impl Iterator<Item = (NodeId, &Testimony)> {
         let differing = self.testimonies().filter(|(it, _)| it.differed_at.is_some());
         differing.map(|(it, testimony)| (it.introduction.node_id, testimony))
@@ -419,14 +421,14 @@ impl Participation {
         }
         self.forget_old_proofs(own);
         let has_answered = |id: &NodeId| self.witnessed.values().any(|it| it.introduction.node_id == *id);
-        // A starting node waits at least one heartbeat interval, because voters that the leader found unresponsive may have just
-        // returned.
+        // A starting node stops waiting once the voters that the leader named (`awaited`) have answered. It still waits at least
+        // one heartbeat interval, because the voters that the leader left out as unresponsive may have just returned.
         self.has_asked |= own.now >= self.started_at + self.timing.heartbeat
             && self.awaited.as_ref().is_some_and(|awaited| awaited.iter().all(has_answered));
         self.has_caught_up |= own.has_caught_up && self.has_asked;
         if own.has_leader {
-            // Having a leader shows that a majority agrees with this node. A follower does not know which voters form it, so all
-            // count as agreeing.
+            // If this node has a leader, a majority of the voters shares its history. A follower does not know which voters form
+            // that majority, so all voters are recorded as agreeing.
             self.agreed_at.extend(own.membership.voter_ids().map(|voter| (voter, own.now)));
         }
         // The check for divergence waits for the first poll to end, because nodes on copied data directories may answer before
@@ -448,19 +450,21 @@ impl Participation {
             self.stage = Stage::Member;
         }
         if own.has_leader {
-            // Resets the timer that limits how long this node yields to a voter with a longer log. Catching up with the leader
-            // can take longer than that limit, and the next election needs the full time.
+            // Resets the timer that limits how long this node leaves an election to a voter with a longer log. Otherwise the
+            // time could run out while this node catches up with the leader, and none would be left for the next election.
             self.deferring_since = None;
         } else if self.stage == Stage::Deferring {
             self.deferring_since.get_or_insert(own.now);
         }
     }
 
-    /// Excludes this node as diverged if the cluster has gone on without it. Two things must hold: a node with different
-    /// committed entries is serving, and so many voters differ from this node that the rest are no majority.
+    /// Excludes this node as diverged if the cluster has gone on without it. Both of these must hold:
     ///
-    /// A voter does not count as differing if any process with its ID has recently agreed with this node, because the differing
-    /// process may run on a copy.
+    /// - A node whose committed entries conflict with this node's is serving.
+    /// - So many voters have conflicting entries that the rest, including this node, are no majority.
+    ///
+    /// A voter does not count as conflicting if any process with its ID has recently agreed with this node's history, because
+    /// the conflicting process may run on a copy.
     fn stop_if_outvoted(&mut self, own: &Own) {
         #[cfg(madsim)]
         if planted::has(Bug::CopiesOutvote) {

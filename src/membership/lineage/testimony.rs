@@ -30,9 +30,11 @@ pub struct Introduction {
 }
 
 impl Introduction {
-    /// Whether `proof` shows that the introduced node's data directory was rolled back. The proof must name this node ID, and
-    /// the rolled-back process (`proof.boot`) must have run on the directory. The proof does not apply if the process that its
-    /// author remembered (`proof.known_boot`) has run on the directory since.
+    /// Whether `proof` shows that the introduced node's data directory was rolled back. All of these must hold:
+    ///
+    /// - The proof names the introduced node's ID.
+    /// - The rolled-back process (`proof.boot`) has run on this directory.
+    /// - The last process known before the rollback (`proof.known_boot`) has not run on this directory after that.
     pub(super) fn is_bound_by(&self, proof: &Proof) -> bool {
         let mut boots = [self.process.boot].into_iter().chain(self.boots.iter().copied());
         let newest = boots.find(|boot| [proof.boot, proof.known_boot].contains(boot));
@@ -45,7 +47,7 @@ impl Introduction {
 pub struct Testimony {
     /// Whether the node takes part in its cluster, still waits, or is excluded.
     pub stage: Stage,
-    /// Whether it can become the leader.
+    /// Whether the reporting node can become the leader.
     pub prospect: Prospect,
     /// The last entry of the reporting node's log.
     pub end: Option<LogId>,
@@ -126,7 +128,8 @@ pub struct Response {
     /// Whether the answering node still hears from an earlier process with the caller's node ID. If so, the caller may run on a
     /// copied data directory.
     pub hears_predecessor: bool,
-    /// Which voters the caller must hear before it follows this node. It is present if this node leads, and accepts the caller.
+    /// The voters that the calling node must hear from before it follows the answering node. Present only if the answering node
+    /// is the leader and accepts the caller.
     pub lead: Option<Lead>,
 }
 

@@ -14,8 +14,8 @@ use aspen_store::testing::planted::{self, Bug};
 use super::report::Condition;
 use super::view::Contact;
 
-/// A member counts as caught up if it has reached the commit index that the leader had this long ago. The margin allows for a
-/// slow link, and for the age of the member's last report.
+/// A member counts as caught up if it has reached the index that was the leader's commit index this long ago. The margin allows
+/// for a slow link, and for the age of the member's last report.
 pub const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(3);
 
 /// Time for which a learner must have been caught up and reachable without a break before it becomes a voter.
@@ -59,8 +59,8 @@ pub struct Contacts {
 
 struct Known {
     since: Duration,
-    /// The commit index when the leader first saw this member. The member must reach this index to count as caught up, even if
-    /// the entry is newer than `CAUGHT_UP_WITHIN`.
+    /// The leader's commit index at the time when it first saw this member. The member must reach at least this index to count
+    /// as caught up, even if that entry was committed within the last `CAUGHT_UP_WITHIN`.
     first_index: u64,
     caught_up_since: Option<Duration>,
 }

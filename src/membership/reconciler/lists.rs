@@ -4,8 +4,8 @@
 //!
 //! - A voter without a list counts neither for nor against a machine. No member is removed while a running voter has not
 //!   reported its settings.
-//! - A member that was taken off the lists before the upgrade to this version is never recorded as having been listed. Only
-//!   members with such a record are removed, so an upgrade removes no member.
+//! - The lists remove a member only if the cluster has recorded that it was once listed. A member that was taken off the lists
+//!   before the upgrade to this version has no such record, so an upgrade removes no member.
 
 use aspen_model::{Declaration, Listed, PublicKey};
 use aspen_store::mvcc::machine::Machine;
@@ -61,7 +61,8 @@ impl View {
         listed.filter(|_| with > without && self.has_all_reports())
     }
 
-    /// Whether no other voter's member list names this member. False if no other voter has a list.
+    /// Whether this member is missing from the member lists of all other voters. Only voters that have a list count. Returns
+    /// false if no other voter has one.
     pub fn is_unlisted(&self, member: &Seen) -> bool {
         matches!(self.support(member.key(), |listed| member.is(listed)), (0, 1..))
     }
@@ -84,9 +85,11 @@ impl View {
             && without + itself > self.voters.len() / 2
     }
 
-    /// Returns how many voters the cluster is configured to have: the highest count in any voter's member list, without
-    /// permanent learners. The lists of voters that the others no longer list are ignored. If a once-listed voter is missing
-    /// from its own list, that list's count is raised by one.
+    /// Returns how many voters the cluster is configured to have, or `None` if no voter has a member list. This is the length of
+    /// the longest member list, without the members that are meant to stay learners.
+    ///
+    /// A voter's list is ignored if that voter has been taken off the others' lists. If a voter was once listed and now omits
+    /// itself from its own list, that list counts as one longer.
     pub fn declared_count(&self) -> Option<usize> {
         let staying = self.voting().filter(|voter| !self.is_dropped(voter));
         let itself = |voter: &Seen| usize::from(voter.machine.entry.is_some() && voter.agrees_to_leave());
@@ -94,8 +97,8 @@ impl View {
         staying.filter_map(|voter| Some(to_vote(voter.list()?) + itself(voter))).max()
     }
 
-    /// Whether a list entry names a permanent learner. False if its machine has not joined or is joining again, because it may
-    /// yet want a vote.
+    /// Whether a member list entry names a member that is meant to stay a learner. False if the entry's machine has not joined
+    /// yet or is joining again, because it may still ask to become a voter.
     fn names_a_learner(&self, listed: &Listed) -> bool {
         let mut members = self.members.values().filter(|member| member.is(listed)).peekable();
         members.peek().is_some() && members.all(|member| self.is_permanent_learner(member))
@@ -110,7 +113,8 @@ impl View {
         declines_vote && !self.votes(member) && !is_changing && !member.machine.is_released
     }
 
-    /// Updates each member's machine record from what the members' settings declare, and returns the records that have changed.
+    /// Updates each member's `Machine` record, such as its name and its member list entry, from the settings that the members
+    /// have reported. Returns the records that have changed.
     pub fn update_machines(&mut self) -> Vec<(PublicKey, Machine)> {
         let current = self.members.values().map(|member| (member, self.current_machine(member)));
         let changed = current.filter(|(member, machine)| member.machine != *machine);
@@ -133,8 +137,8 @@ impl View {
         if self.admitted_by_list.contains(&member.id) {
             machine.entry.get_or_insert_with(|| member.key().to_string());
         }
-        // The member's own list is searched first. The other members map its host name to the machine's previous key until that
-        // key is removed.
+        // The member's own list is searched first, because the other members' lists may be outdated. They map its host name to
+        // the machine's previous key until that key is removed.
         let listed =
             member.declaration.iter().chain(self.declarations()).find_map(|it| it.listing(member.key()));
         match &member.declaration {

@@ -1,10 +1,13 @@
-//! Chooses the next step towards the declared or requested membership, as a pure function of the leader's view.
+//! Chooses the next membership change, as a pure function of the leader's view. The goal is the membership that the member lists
+//! in the settings declare, or that an operator has requested.
 //!
 //! # Invariants
-//! - No member is removed only because it is unresponsive. Its machine must have joined again, or the configured member lists
-//!   must have dropped it.
-//! - A dropped voter leaves only in exchange for a declared learner, or while more declared members vote than are listed. So a
-//!   mistyped entry removes no member, and only a shorter list lowers the number of failures that the cluster survives.
+//!
+//! - No member is removed only because it is unresponsive. Its machine must have joined again, or it must have been taken off
+//!   the member lists.
+//! - A voter that was taken off the lists is removed only in two cases: a listed learner replaces it, or the lists name fewer
+//!   voters than have joined through them. So a mistyped entry removes no member, and only a shorter list lowers the number of
+//!   failures that the cluster survives.
 //! - After a promotion to three or more voters, the cluster survives the loss of the promoted node.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -247,7 +250,8 @@ impl<'a> Plan<'a> {
         None
     }
 
-    /// Adds findings for the mismatches that no step resolves: listed machines that are not members, and members that are not listed.
+    /// Adds findings for two mismatches that the reconciler does not resolve itself: machines in the configured member lists
+    /// that are not members, and members that those lists omit.
     fn report_lists(&mut self) {
         let view = self.view;
         let setting = self.view.setting();

@@ -1,4 +1,4 @@
-//! What a member answers to the leader's poll.
+//! The part of a member's status report that the leader's reconciler uses: the member's settings, applied index and disk status.
 
 use aspen_model::{Declaration, DiskState, DiskStatus, NodeReport};
 
@@ -13,8 +13,8 @@ pub struct Report {
     pub condition: Condition,
 }
 
-/// A member's applied index and disk status, as it has reported them. If a value is missing, the member counts as neither behind
-/// nor out of space, because its report may have timed out on a link that is busy replicating the log.
+/// A member's applied index and disk status, as it has reported them. A missing value does not make the member count as behind
+/// or out of space. Its report may just have timed out on a link that is busy replicating the log.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Condition {
     pub applied_index: Option<u64>,
@@ -42,8 +42,9 @@ impl Condition {
         self.applied_index.is_some_and(|applied| applied < index)
     }
 
-    /// Whether the member lacks disk space: it refuses replicated data, or its disk would refuse writes that the leader's disk
-    /// accepts. The disk is compared with the leader's so that a cluster whose disks are all full can still replace members.
+    /// Whether the member lacks disk space. True if it refuses replicated data, or if its disk is so full that it would refuse
+    /// writes that the leader's disk accepts. The comparison with the leader lets a cluster replace members even if all its
+    /// disks are full.
     pub fn lacks_space(&self, leader: &DiskStatus) -> bool {
         self.refuses_data || self.disk.is_some_and(|disk| fullness(&disk) > fullness(leader))
     }
@@ -55,7 +56,7 @@ fn fullness(disk: &DiskStatus) -> u8 {
         DiskState::Well | DiskState::Slow => 0,
         DiskState::Full => 1,
         DiskState::Exhausted => 2,
-        // A stalled disk is not reported as full, so its free space decides.
+        // A stalled disk has the state `Stalled` even if it is also full, so its free space decides.
         DiskState::Stalled => u8::from(disk.free_bytes < disk.reserve_bytes),
     }
 }

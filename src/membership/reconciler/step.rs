@@ -1,4 +1,4 @@
-//! The steps of the reconciler, and what each of them changes and records.
+//! The membership changes (steps) that the leader's reconciler can make, and the machine records that it commits before each.
 
 use std::fmt;
 
@@ -74,8 +74,8 @@ impl Step {
         }
     }
 
-    /// Returns the machine records to commit before this step, if it removes members. The records tell the next leader that the
-    /// reconciler removed these members, and not an operator.
+    /// Returns the updated `Machine` records that must be committed before this step runs. Only a removal has any. The records
+    /// tell a later leader that the reconciler removed these members, and not an operator.
     pub fn records(&self, view: &View) -> Vec<(PublicKey, Machine)> {
         let Self::Remove { old, why, .. } = self else { return Vec::new() };
         let mut records = Vec::new();

@@ -1,12 +1,14 @@
-//! The leader's decision on a machine's request for a new node ID, as a pure function of the leader's view.
+//! Decides how the leader answers a machine that asks for a new node ID, for example after a data loss. The decision is a pure
+//! function of the leader's view.
 //!
 //! # Invariants
-//! - A machine is admitted only once no member has its key, or the node ID of its data directory.
-//! - A machine whose committed entries the leader's log contradicts is never admitted, so its files stay in place.
-//! - A machine with data is admitted only by a cluster history that has admitted its key or its ID before.
+//!
+//! - A machine is admitted only once no member has its public key, or the node ID that is stored in its data directory.
+//! - A machine is never admitted if its committed entries conflict with the leader's log. Its files therefore stay in place.
+//! - A machine with data is admitted only if this cluster's history has admitted its key or its ID before.
 //! - A member is not replaced while another process answers under its ID. If the asking machine has data, it is told that it is
 //!   a copy.
-//! - A key that an operator has removed returns only with a ticket and an empty data directory.
+//! - A key that an operator has removed returns only with a join ticket and an empty data directory.
 
 use aspen_model::{Admitted, Finding, JoinRefusal, NodeId, Severity};
 use aspen_store::mvcc::machine::Machine;
@@ -35,7 +37,7 @@ pub const COPY_ACTION: &str = "stop the copy. To let it replace its original, st
 /// What the leader's state and log say about a machine that asks for a new node ID.
 #[derive(Clone, Debug, Default)]
 pub struct Dossier {
-    /// The node ID that the machine's key last had, if that member was removed.
+    /// If the machine's key belonged to a member that was removed, the last node ID of that member.
     pub former: Option<NodeId>,
     /// Whether the node ID in the machine's data directory belongs to a removed member, whatever key that member had.
     pub is_owner_removed: bool,
@@ -200,8 +202,8 @@ fn judge_data(
 /// Whether the machine that asks for a new ID runs on a copy of `member`'s data directory. It does if it has that member's data,
 /// and another process has answered as that member since the request arrived.
 ///
-/// `member.declaration` is the evidence of such an answer. The leader polls the members only after it has collected the
-/// requests. So the answer cannot come from a process that had exited before the asking process started.
+/// `member.declaration` is set only if the member has answered the leader's latest poll. The leader polls only after it has
+/// collected the requests. So the answering process was still running after the asking process had started.
 fn is_copy_of(member: &Seen, application: &Application) -> bool {
     let Application { joiner, cause, held, refused_boot, .. } = *application;
     #[cfg(madsim)]
@@ -209,8 +211,8 @@ fn is_copy_of(member: &Seen, application: &Application) -> bool {
         return false;
     }
     let has_its_data = match held.owner {
-        // The data belongs to an earlier node ID. It counts as a copy, unless the member's present ID was assigned to the same
-        // machine that is asking now.
+        // The asking machine's data belongs to an earlier node ID. The machine counts as a copy, unless the member's present ID
+        // was assigned to this very machine.
         Some((id, _)) if id != member.id => {
             member.admitted.is_some_and(|it| it.incarnation != joiner.incarnation)
         }
@@ -225,8 +227,8 @@ fn is_copy_of(member: &Seen, application: &Application) -> bool {
         && member.answers()
 }
 
-/// Decides whether to admit a machine whose key belongs to no current member. If it is admitted, the result also says whether
-/// that is because of its key or its join ticket.
+/// Decides whether to admit a machine whose public key belongs to no current member. The result also says what entitles an
+/// admitted machine to join: its key or its join ticket.
 fn proof(view: &View, ApplyCall { application, ticket, .. }: &ApplyCall, dossier: &Dossier) -> Verdict {
     let Application { joiner, cause, .. } = *application;
     let by_key = |wants_vote| Verdict::Admit { wants_vote, by_ticket: false };

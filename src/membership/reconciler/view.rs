@@ -1,5 +1,8 @@
-//! The reconciler's whole input: the committed membership, the replicated records of members and machines, and each member's
-//! settings and report.
+//! The input from which the leader's reconciler chooses membership changes:
+//!
+//! - the committed membership
+//! - the replicated records of members and machines
+//! - each member's settings and status report
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -77,9 +80,9 @@ impl View {
         self.voters.contains(&member.id)
     }
 
-    /// Whether a requested removal of `member` has begun. With a replacement, it has begun once the replacement has been added.
-    /// Without one, it has begun once the member is not a voter. The recorded request alone does not count, because the leader
-    /// may have failed right after recording it.
+    /// Whether a requested removal of `member` has begun to change the membership. If the request names a replacement, that is
+    /// once the replacement is a member. Otherwise it is once `member` is no longer a voter. The recorded request alone does not
+    /// count, because the leader may have failed right after recording it.
     pub fn is_departing(&self, member: &Seen) -> bool {
         self.departures.get(&member.id).is_some_and(|successor| match successor {
             Some(new) => self.members.contains_key(new),

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::decision::Decision;
 use super::record::{Heard, RECOVERIES_MAX_COUNT, Record, Recovery};
 
-/// The largest size of all notices together with their signature. One notice takes less than 128 bytes.
+/// The maximum size of one signed message with all of a node's notices about runs of `aspen-node recover`. One notice takes less
+/// than 128 bytes.
 pub const NOTICES_MAX_BYTES: u64 = 128 * (2 * RECOVERIES_MAX_COUNT as u64 + 2);
 
 /// The message in which a node tells a peer about runs of `aspen-node recover`: its own, and those that it has heard of.
@@ -34,9 +35,11 @@ impl Notices {
         Self { cluster_id, notices: own.chain(heard).map(notice).collect() }
     }
 
-    /// Merges these notices, which the member `author` has sent, into this node's `record`. Only recoveries from this node's
-    /// cluster (`own`) count. If `author` has itself left the cluster through a recovery, only its own recoveries count, and the
-    /// last of them is returned.
+    /// Merges the recoveries in these notices, which the member `author` has sent, into this node's `record`. Only recoveries of
+    /// nodes from this node's cluster (`own`) are merged.
+    ///
+    /// If `author` has itself left that cluster through a recovery, only its own recoveries are merged, and the last of them is
+    /// returned. Otherwise returns `None`.
     pub(super) fn note_in(
         &self,
         record: &mut Record,

@@ -1,4 +1,5 @@
-//! What a node stores about the recoveries that it has made or heard of, and when its cluster had a quorum.
+//! What a node stores about runs of `aspen-node recover`, on itself or on other nodes. Also holds the periods during which its
+//! cluster had a quorum.
 //!
 //! These types are on disk, and must stay stable.
 
@@ -31,7 +32,7 @@ pub struct Recovery {
     pub key: PublicKey,
 }
 
-/// This node's decision about another member's recovery.
+/// Another member's recovery as this node has heard of it: when it ran, and whether this node stops because of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Heard {
     /// When the recovery took place, in milliseconds since 1970 by this machine's clock.

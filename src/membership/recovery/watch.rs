@@ -3,7 +3,7 @@
 //!
 //! # Invariants
 //!
-//! No decision waits for the disk.
+//! A decision takes effect at once, without waiting until it is stored on disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -51,7 +51,8 @@ pub struct Own {
     pub key: PublicKey,
     /// The key and the node ID of each other member, according to this node's log.
     pub members: BTreeMap<PublicKey, NodeId>,
-    /// The keys of the recovered nodes ([`Watch::recovered_keys`]) that this node has ever known as members.
+    /// Those keys in [`Watch::recovered_keys`], the nodes on which `aspen-node recover` has run, that this node has ever known
+    /// as members.
     pub past_members: BTreeSet<PublicKey>,
     /// Whether this node's settings list the cluster's members.
     pub has_list: bool,
@@ -87,7 +88,7 @@ pub struct Watch {
     /// The minimum time from this node's start until it may stop because of a recovery. The other members need that time to
     /// answer. If `recover` ran on a copy of a node, the original node needs that time too.
     ask: Duration,
-    /// Time without a leader after which a quorum counts as lost.
+    /// The time without a leader after which this node considers its cluster's quorum lost.
     election_ms: u64,
     /// When this process last saw a quorum, in milliseconds since 1970.
     quorum_at_ms: Option<u64>,
@@ -101,9 +102,9 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Creates the state machine from the node's stored `record`. `cluster_id` is the node's current cluster. Other nodes'
-    /// recoveries are kept only if they left that cluster. This node's own recoveries are kept only if it has actually left the
-    /// old cluster.
+    /// Creates the state machine from the node's stored `record`, and drops the recoveries that no longer apply. `cluster_id` is
+    /// the node's current cluster. Another node's recovery is kept only if that node was recovered from this cluster. A recovery
+    /// of this node is kept only if this node has actually left its old cluster.
     pub fn new(
         mut record: Record,
         cluster_id: Option<ClusterId>,
@@ -187,9 +188,13 @@ impl Watch {
             || !own.members.is_empty() && end_ms(now).abs_diff(end_ms(saved)) >= interval_ms
     }
 
-    /// Returns two results. The first is the finding that says why this node has stopped, if it has. The second lists the
-    /// findings about running recovered nodes, and about running members of this node's old cluster. `label` formats a node's
-    /// name.
+    /// Returns two results:
+    ///
+    /// - The finding that says why a recovery has stopped this node, if one has.
+    /// - The findings about nodes that run in a second cluster: recovered nodes that have left this cluster, and members of the
+    ///   cluster that this node has left.
+    ///
+    /// `label` formats a node's name.
     pub fn findings(
         &self,
         own: NodeId,
@@ -276,8 +281,9 @@ impl Watch {
                 is_removed: !is_original
                     && !own.members.contains_key(&recovery.key)
                     && own.past_members.contains(&recovery.key),
-                // Besides the poll, a minimum running time is required. If `recover` ran on a copy, the original node needs that
-                // time to connect. The poll alone may miss the original, because an earlier release does not answer it.
+                // Besides the poll, this node must have run for at least `ask`. If `recover` ran on a copy of a node, the
+                // original needs that time to connect. The poll alone may miss the original, because a node on an earlier
+                // release does not answer polls.
                 has_asked_members: self.asked.0.contains_key(recovery) && running_for >= self.ask,
             };
             let decision = decide(heard.decision, evidence);

@@ -23,8 +23,8 @@ pub struct Meeting<'a> {
     pub key: PublicKey,
     /// What the other node says about its identity, its process and its log.
     pub other: &'a Introduction,
-    /// A time at which the other node had not yet built the message in `other`. Anything that this node has learned since may be
-    /// newer than that message.
+    /// A time before the other node built its message `other`. Anything that this node has learned after this time may be newer
+    /// than that message.
     pub began: Instant,
     /// The node ID that this node knows for `key`, or `None` if it does not admit the key.
     pub admitted: Option<NodeId>,
@@ -67,9 +67,9 @@ impl Meeting<'_> {
         is_reported || self.is_ahead_or_apart() && theirs.zip(own.committed).is_some_and(can_tell)
     }
 
-    /// Whether the two nodes' histories have yet to be compared. True if the other node made the call, and this node has not
-    /// found that caller's last committed entry in its own history. The caller does its own comparison only once it has this
-    /// node's answer.
+    /// Whether the two nodes' logs have yet to be compared. True if the other node opened this exchange, and this node has not
+    /// found that node's last committed entry in its own history. The other node can compare the logs only after it has received
+    /// this node's answer.
     fn is_uncompared(&self) -> bool {
         self.relation != Some(Relation::Contains)
             && self.testimony().is_some_and(|it| it.committed.is_some() && it.response.is_none())
@@ -91,7 +91,7 @@ pub enum Verdict {
 /// Why two nodes do not connect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// The other belongs to another cluster.
+    /// The other node belongs to a different cluster.
     OtherCluster {
         /// This node's cluster.
         own: ClusterId,
@@ -173,9 +173,10 @@ impl Participation {
         differed_at.is_some()
     }
 
-    /// Adopts the rollback proofs that the other node reports, and acts on its `Response` about this node. Both are ignored if
-    /// the two nodes' histories may conflict. If this node is a sole voter, this also checks whether the other node's log proves
-    /// it to be rolled back.
+    /// Adopts the rollback proofs in the other node's report, `testimony`. Also acts on the report's `Response`, which says what
+    /// that node has found out about this one. Both are ignored if the two nodes' histories may conflict.
+    ///
+    /// If this node is a sole voter, this also checks whether the other node's log proves that this node was rolled back.
     fn listen(&mut self, own: &Own, meeting: &Meeting<'_>, testimony: &Testimony, differs: bool) {
         let other = meeting.other.node_id;
         if testimony.stage == Stage::Diverged {
@@ -184,8 +185,8 @@ impl Participation {
         if !testimony.stage.is_excluded() && is_sole_voters_future(own, meeting, testimony) {
             self.bar_itself(own, other);
         }
-        // The other node's rollback proofs are ignored if this node's log may have moved on without that node's entries. A
-        // rolled-back node is excluded in order to save such entries, and it would be too late for that.
+        // The other node's rollback proofs are ignored if this node's log may have continued without that node's entries.
+        // Excluding a rolled-back node is meant to save the entries that it has lost, and by then it is too late.
         let is_overruled = differs
             || meeting.relation.is_none() && testimony.committed.is_some()
             || meeting.relation == Some(Relation::Twin)
@@ -252,10 +253,10 @@ impl Participation {
             (Weight::Behind(known), _)
                 if evidence.outgrown_by == Some(process.boot) || has_outgrown(own, meeting, &known) =>
             {
-                // The calling node may be a copy whose original still runs, so this node keeps the log position that it
-                // remembers for that node. The exception is a caller that has a different entry under one of this node's log
-                // IDs. Then the position is forgotten at once. Otherwise this node would send it back, and the caller would
-                // exclude itself as rolled back.
+                // The other node was rolled back, but is exempt from exclusion. If the logs are not compared yet, it may be a
+                // copy whose original still runs, so its remembered log position is kept. The exception is a node that has a
+                // different entry under one of this node's log IDs. Its position is forgotten at once. Otherwise this node would
+                // send that position to it, and it would exclude itself as rolled back.
                 if meeting.is_uncompared() && meeting.relation != Some(Relation::Twin) {
                     evidence.outgrown_by = Some(process.boot);
                 } else {
@@ -294,11 +295,11 @@ impl Participation {
     }
 }
 
-/// Whether a rolled-back node is exempt from exclusion. It is if it has since got ahead of this node's log, or has a different
-/// entry under the same log ID.
+/// Whether the other node, although rolled back, is exempt from exclusion. It is exempt if its log has since got ahead of this
+/// node's, or has a different entry under the same log ID.
 ///
-/// In both cases, either the other node has this node's entries too, or a majority has gone on without them. Excluding it would
-/// save no write, and could stop that majority.
+/// In both cases, either the other node has this node's entries too, or a majority has gone on without them. Excluding the other
+/// node would save no write, and could stop that majority.
 fn has_outgrown(own: &Own, meeting: &Meeting<'_>, known: &Process) -> bool {
     #[cfg(madsim)]
     if planted::has(Bug::OutgrownNodeBarred) {
@@ -334,8 +335,8 @@ fn is_sole_voters_future(own: &Own, meeting: &Meeting<'_>, testimony: &Testimony
     // left over from an abandoned history.
     let comes_later =
         meeting.is_unknown || testimony.membership.is_some_and(is_later) || testimony.end > own.end;
-    // `meeting.relation` can miss the rollback, because without a hash it assumes that a purged entry matches. So the other node
-    // having a later membership than this node's log counts as proof too.
+    // `meeting.relation` can miss the rollback: without a hash, it assumes that a purged entry matches. So it also counts as
+    // proof if the other node has committed a membership at a higher index than this node's last membership.
     let index = |membership: Option<LogId>| membership.map(|it| it.index);
     let lacks_membership = index(testimony.membership) > index(*own.membership.log_id());
     own.is_sole_voter() && (lacks_membership || meeting.is_ahead_or_apart() && comes_later)
