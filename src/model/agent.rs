@@ -15,9 +15,9 @@ use super::{Activity, ClusterStatus, Declaration, DiskStatus, Finding, NodeId, N
 pub enum AgentRequest {
     /// Report the node's status.
     Report,
-    /// Make a snapshot of the state now.
+    /// Make a Raft snapshot of the node's state now.
     Snapshot,
-    /// Defragment the state, by copying it into a smaller file.
+    /// Defragment the node's database, by copying its contents into a smaller file.
     CompactFiles,
     /// Campaign for the leadership.
     Elect,
@@ -46,7 +46,7 @@ pub enum AgentReply {
     Report(Box<NodeReport>),
     /// The snapshot was made.
     Snapshot(SnapshotMade),
-    /// The state's file was defragmented.
+    /// The node's database file was defragmented.
     CompactFiles(FilesCompacted),
     /// The result of the election.
     Elect(Election),
@@ -69,7 +69,7 @@ pub struct NodeReport {
     pub uptime_s: u64,
     /// Whether the node is serving, or why it is not.
     pub state: NodeState,
-    /// A description of the state, for people.
+    /// A human-readable description of the field `state`.
     pub detail: String,
     /// The node's role in Raft.
     pub role: Role,
@@ -100,8 +100,8 @@ pub struct NodeReport {
     /// The URLs that the node advertises to clients: its setting `advertise_client_urls`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub client_urls: Vec<String>,
-    /// The node's settings and measurements that are used to choose a leader, and by `aspen doctor`. Absent if the node runs an
-    /// older version.
+    /// Settings and measurements of the node that the choice of a leader and `aspen doctor` depend on. Absent if the node runs
+    /// an older version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vitals: Option<NodeVitals>,
 }
@@ -126,8 +126,8 @@ pub struct NodeVitals {
     pub clock_ms: u64,
     /// The moving average of its log's fsync time, in microseconds; absent before the first fsync.
     pub fsync_us: Option<u64>,
-    /// How far the node's applied state lags behind the leader, in milliseconds. The lag is measured against the latest
-    /// confirmation from the leader that the node has received.
+    /// How far the node's applied state lags behind the leader, in milliseconds. This is the time from when the state was last
+    /// known to be current until a majority last confirmed the leader, as far as the node has heard.
     #[serde(default)]
     pub lag_ms: u64,
     /// What the node's settings say about its machine and the cluster's intended members. Absent if the node runs an older version.
@@ -146,7 +146,8 @@ pub struct NodeVitals {
 pub enum RestartTurn {
     /// The member is serving, and waits for other members to restart first.
     Waiting,
-    /// The member has claimed the next turn to restart. It is about to stop, unless its next poll finds a member that must go first.
+    /// The member has claimed the next turn to restart. It polls the other members once more, and then stops unless one of them
+    /// must restart first.
     Claimed,
 }
 
@@ -190,8 +191,8 @@ pub struct PeerPath {
 pub struct NodeView {
     /// The member.
     pub node_id: NodeId,
-    /// False if the member's agent could not be reached. It can be true without a report, for example if the
-    /// agent answered with an error.
+    /// False if the member could not be reached to ask for its report. It can be true although `report` is absent, for example
+    /// if the member answered with an error.
     pub reachable: bool,
     /// When the member was last known to be reachable, in milliseconds since 1970. If it never was, this is when this process
     /// began trying to reach it.
@@ -225,7 +226,7 @@ pub struct SnapshotMade {
     pub snapshot_index: Option<u64>,
 }
 
-/// The result of defragmenting the state's file.
+/// The result of defragmenting a node's database file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FilesCompacted {
     /// The node whose state file was defragmented.
@@ -241,7 +242,7 @@ pub struct FilesCompacted {
 pub struct Election {
     /// The node that was asked to campaign, or to transfer its leadership.
     pub node_id: NodeId,
-    /// The leader that this node knows, if any.
+    /// The leader as the node `node_id` knows it afterwards, if there is one.
     pub leader: Option<NodeId>,
     /// The node's current term.
     pub term: u64,
@@ -288,7 +289,7 @@ pub enum AgentError {
         /// How long the caller waited.
         waited_ms: u64,
     },
-    /// The agent is at its limit of concurrent requests.
+    /// The node refused the request, because it is at its limit of concurrent `AgentRequest`s.
     #[error("the agent of node {node_id} is at its limit of {in_work} requests in flight")]
     Busy {
         /// The node that refused the request.
@@ -345,7 +346,7 @@ pub enum AgentError {
         node_id: NodeId,
         /// The operation, such as "a snapshot".
         what: String,
-        /// How long the agent waited.
+        /// How long the node waited for the operation to finish.
         waited_ms: u64,
     },
     /// The operation failed.
@@ -361,7 +362,7 @@ pub enum AgentError {
     /// The configured backend does not support operations on individual nodes.
     #[error("the '{backend}' backend does not support operations on individual nodes")]
     UnsupportedByBackend {
-        /// The backend.
+        /// The name of the configured backend, such as `hiqlite`.
         backend: String,
     },
     /// The node has served the request, but runs a version whose answer this build cannot decode.

@@ -7,8 +7,8 @@ use super::{AuthChange, KeyRange, KvError};
 use crate::auth_error::{AuthError, AuthNoun};
 use crate::error::bad;
 
-/// The name of the superuser, and also of the role that may do everything. Administering the other users and roles requires this
-/// user and role.
+/// The name of the superuser, and also of the role that may do everything. Administering users and roles requires this role, and
+/// authentication can be enabled only if the user `root` has it.
 pub const ROOT: &str = "root";
 
 /// Longest name of a user or a role.
@@ -92,8 +92,8 @@ pub(crate) fn name(what: AuthNoun, name: &str) -> Result<(), KvError> {
         .ok_or_else(|| bad(format!("the {what} name is longer than {NAME_MAX_BYTES} bytes")))
 }
 
-/// Checks that a change holds no plaintext password, which must not reach the Raft log. It must hold the
-/// password's hash, unless the user has no password.
+/// Checks that a request to add a user or change a password holds only a password hash, because a plaintext password must not
+/// reach the Raft log. `hash` must be empty exactly if the user has no password (`has_none`).
 fn secret(password: &str, hash: &str, has_none: bool) -> Result<(), KvError> {
     if !password.is_empty() || hash.len() > SECRET_MAX_BYTES || hash.is_empty() != has_none {
         return Err(bad("the password is not hashed".to_owned()));

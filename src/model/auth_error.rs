@@ -1,4 +1,4 @@
-//! Why a user, a role or a client is refused.
+//! The errors of authentication and authorization, and of changes to users, roles and clients.
 
 use serde::Deserialize;
 use serde::Serialize;
@@ -87,7 +87,7 @@ pub enum AuthError {
     /// The presented key or token belongs to no client or node: it was revoked, or this cluster never admitted it.
     #[error("the key or token was revoked, or this cluster never admitted it")]
     NotAdmitted,
-    /// The client's one-time ticket has already been redeemed with a different public key.
+    /// The client's one-time ticket for registering its public key has already been used to register a different key.
     #[error("the ticket of client '{name}' was already used by another key")]
     TicketUsed {
         /// The client.
@@ -99,10 +99,10 @@ pub enum AuthError {
         /// The client.
         name: String,
     },
-    /// The key already belongs to another client. One key cannot have two sets of permissions.
+    /// The public key already belongs to another client. One public key cannot have two sets of permissions.
     #[error("the key already belongs to client '{name}'")]
     KeyTaken {
-        /// The client that the key already belongs to.
+        /// The name of the client that already has the public key.
         name: String,
     },
     /// The cluster has reached its limit of clients.
@@ -123,7 +123,7 @@ pub enum AuthNoun {
     User,
     /// A set of permissions.
     Role,
-    /// A program or machine with a key or a token.
+    /// A program or machine that authenticates with its own public key or bearer token.
     Client,
 }
 
@@ -188,5 +188,6 @@ impl AuthError {
     }
 }
 
-/// Maximum number of clients of one cluster. Every member keeps all of them in memory.
+/// The maximum number of registered clients (programs with their own public key or token) in one cluster. Every member keeps all
+/// of them in memory.
 pub const CLIENTS_MAX_COUNT: usize = 1_024;

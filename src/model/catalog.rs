@@ -1,4 +1,5 @@
-//! The catalog of a backup: its leases, users, roles and clients, and how it is to be restored.
+//! Validates and splits a backup's catalog. The catalog is what a backup holds besides keys: leases, users, roles, clients, and
+//! options for the restore.
 
 use prost::Message;
 
@@ -17,9 +18,11 @@ impl BackupCatalog {
         self.auth_enabled || !(self.users.is_empty() && self.roles.is_empty() && self.clients.is_empty())
     }
 
-    /// Checks that every lease, user, role and client in the catalog is valid for a store.
+    /// Checks that every lease, user, role and client in this backup catalog is valid, and that the number of leases is within
+    /// the limit.
     ///
     /// # Errors
+    ///
     /// A message that names the first entry at fault.
     pub fn validate(&self) -> Result<(), String> {
         let (count, max_count) = (self.leases.len() as u64, limits::LEASES_MAX_COUNT);

@@ -1,4 +1,4 @@
-//! Clients: programs and machines that have a key or a token of their own.
+//! Validates registered clients: programs and machines that authenticate with their own public key or token.
 
 use super::{AuthError, Client, KvError, ROOT};
 use crate::error::bad;
@@ -14,7 +14,7 @@ impl Client {
         !self.read_only && self.roles.iter().any(|role| role == ROOT)
     }
 
-    /// Checks that this client's ticket can still be redeemed at the time `now_ms`.
+    /// Checks that this client can still use its one-time ticket to register a public key at the time `now_ms`.
     ///
     /// # Errors
     ///

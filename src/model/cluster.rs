@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ClusterId, ClusterVersion, NodeId, NodeInfo, PendingUpgrade, PublicKey, Revision};
 
-/// The ID, key and addresses with which a node can be contacted. A node's ticket holds them.
+/// The node ID, public key and addresses that are needed to contact a node. A node's ticket is a string that encodes them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Peer {
     /// The node's id.
@@ -187,7 +187,8 @@ pub struct MemberProgress {
 /// The facts about the cluster that only its leader knows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaderView {
-    /// A node that has applied this log index holds every write that was acknowledged before a majority last confirmed the leader.
+    /// The log index that a node must have applied to hold every write that was acknowledged up to the leader's last
+    /// confirmation by a majority.
     pub applied_index: u64,
     /// Time since a majority of the voters last confirmed the leader.
     pub confirmed_ago: Duration,
@@ -202,8 +203,8 @@ pub struct ClusterStatus {
     pub node_id: NodeId,
     /// The ID of the answering node's cluster, once it belongs to one.
     pub cluster_id: Option<ClusterId>,
-    /// The cluster version, which determines the requests that the cluster accepts. Absent on a backend that
-    /// has none.
+    /// The cluster version: the feature level that all members support, which determines the requests that the cluster accepts.
+    /// Absent on a backend that has none.
     #[serde(default)]
     pub cluster_version: Option<ClusterVersion>,
     /// The pending upgrade of the cluster version. Present while a member supports a newer version than the cluster has.
@@ -211,7 +212,7 @@ pub struct ClusterStatus {
     pub upgrade: Option<Box<PendingUpgrade>>,
     /// Whether the node is serving, or why it is not.
     pub state: NodeState,
-    /// A description of the state for people, with advice if the operator must act.
+    /// A human-readable description of the field `state`, with advice if the operator must act.
     pub detail: String,
     /// The node's role in Raft.
     pub role: Role,
@@ -284,8 +285,8 @@ pub struct MembershipChanged {
     pub voters: BTreeSet<NodeId>,
     /// The learners, which replicate the log without a vote.
     pub learners: BTreeSet<NodeId>,
-    /// The log index of the change. If the change removed the answering node, this is the index of the last
-    /// change that the node received.
+    /// The log index of the change. If the change removed the answering node, this is the index of the last membership change
+    /// that the node received.
     pub log_index: u64,
 }
 

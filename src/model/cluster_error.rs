@@ -45,7 +45,7 @@ pub enum ClusterError {
         /// Why it could not be reached.
         reason: String,
     },
-    /// An error that reads and writes can have too, such as a missing quorum.
+    /// The operation failed with an error that reads and writes can also return, such as a missing quorum.
     #[error(transparent)]
     Kv(#[from] KvError),
     /// `init` was sent to a node that is configured to bootstrap or join its cluster in another way.
@@ -93,7 +93,7 @@ pub enum ClusterError {
         /// How long the request waited.
         waited_ms: u64,
     },
-    /// The ticket cannot be revoked, because no outstanding ticket has its ID.
+    /// A join ticket cannot be revoked, because no outstanding ticket has the given ID.
     #[error(
         "there is no outstanding ticket with ID {id}: it was used up, expired, was revoked, or never existed"
     )]
@@ -145,8 +145,8 @@ impl ClusterError {
             Self::Unreachable { .. } => {
                 "check that the node is running, that its ticket is current, and that its UDP port is reachable"
             }
-            // The usual advice for a write with an unknown outcome does not apply: no session or key shows whether a cluster
-            // operation took effect.
+            // The usual advice for a write with an unknown outcome is to retry in the same session, or to read the keys. Neither
+            // applies to a cluster operation.
             Self::Kv(KvError::OutcomeUnknown { .. }) => {
                 "before you retry, check whether it took effect with `aspen member list` or `aspen ticket list`"
             }

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{NodeId, PublicKey, RollbackTerms};
 
-/// The settings that a node reports to the leader, which changes the membership to match them.
+/// The settings that a node reports to the leader, such as its list of the intended members. The leader changes the membership
+/// to match these reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Declaration {
@@ -18,10 +19,12 @@ pub struct Declaration {
     /// may leave out the node itself.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub list: Option<Vec<Listed>>,
-    /// Sixteen bits of a hash of the node's cluster secret. Two nodes with different values here have different secrets.
+    /// Sixteen bits of a hash of the node's cluster secret, to detect nodes that are configured with different secrets. If two
+    /// nodes' values differ, so do their secrets.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub secret_check: Option<u16>,
-    /// Whether the node's setting `healing` is off, which forbids replacing a node ID without an operator.
+    /// Whether the node's setting `healing` is off. A machine that has lost its data then gets no new node ID automatically, and
+    /// an operator must act.
     pub forbids_healing: bool,
     /// The node's setting `healing_backoff_s`: the initial pause before a machine that has repeatedly replaced its node ID may
     /// do so again.
@@ -47,7 +50,8 @@ pub struct UsersReport {
     /// first comparison.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub auth_revision: Option<u64>,
-    /// One digest for each user and each role in the node's settings, and one for the setting `auth_enabled`.
+    /// Digests of what the node's settings declare: each user, each role, and the setting `auth_enabled`. Members compare them
+    /// to find out whether their settings differ.
     pub entries: BTreeSet<u32>,
     /// The cluster's password hashes that match the passwords in this node's settings. Each is identified by a digest of its salt.
     pub held: BTreeSet<u32>,
@@ -75,7 +79,7 @@ pub struct Listed {
 }
 
 impl Listed {
-    /// The text that identifies the machine in any node's list: its host, or else its key.
+    /// The text that identifies this machine in every node's member list: its host, or its public key if it has no host.
     pub fn entry(&self) -> String {
         self.host.clone().or_else(|| self.public_key.map(|key| key.to_string())).unwrap_or_default()
     }

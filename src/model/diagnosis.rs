@@ -13,7 +13,7 @@ pub struct Diagnosis {
     pub node_id: NodeId,
     /// Whether the cluster has a leader that a majority of healthy voters can reach.
     pub is_available: bool,
-    /// Whether the cluster stays available after each single failure in `losses`.
+    /// Whether the cluster would stay available after any one of the failures in `losses`.
     pub is_fault_tolerant: bool,
     /// The result in a sentence.
     pub summary: String,

@@ -1,6 +1,6 @@
 //! Why a read or a write failed. Each error has a stable code, a message, and advice on what to do.
 //!
-//! The errors are sent between nodes and stored in the session table, so new variants go to the end, and the
+//! The errors are sent between nodes, and stored with client sessions to answer retries. So new variants go to the end, and the
 //! fields of a variant never change.
 
 use std::collections::BTreeSet;
@@ -81,8 +81,8 @@ pub enum KvError {
         "the session is unknown, and sessions up to revision {forgotten} have expired: this write may already have been applied"
     )]
     SessionExpired {
-        /// The revision up to which sessions have expired. A write whose `since` is at least this is treated
-        /// as new.
+        /// The revision up to which sessions have expired. A write in an unknown session is accepted as new only if its `since`,
+        /// a revision that the client saw before first sending it, is at least this.
         forgotten: Revision,
     },
     /// The requested revision has been compacted.
@@ -128,7 +128,7 @@ pub enum KvError {
     /// The node belongs to no cluster.
     #[error("the node does not belong to a cluster yet")]
     NotInitialized,
-    /// The node replays its log, or installs its first snapshot.
+    /// The node is still replaying its log, or installing its first snapshot.
     #[error("the node is still replaying its log or installing its first snapshot")]
     Recovering,
     /// The node is at its limit of requests in flight.
@@ -169,12 +169,12 @@ pub enum KvError {
         node_id: NodeId,
         /// The free space on its disk.
         free_bytes: u64,
-        /// The space that must stay free after writes of this kind.
+        /// The free space that the node reserves, and that this kind of write must not use.
         kept_bytes: u64,
-        /// By how much the write may grow the files.
+        /// An upper estimate of the disk space that the write needs.
         needed_bytes: u64,
     },
-    /// The store has keys, and the restore was not allowed to replace them. Nothing was changed.
+    /// A restore was refused, because the store has keys and the request did not allow replacing them. Nothing was changed.
     #[error("the store is not empty: it holds {} at revision {revision}, and the restore is not allowed to replace keys", key_count(*keys))]
     NotEmpty {
         /// The number of keys in the store.
@@ -524,8 +524,8 @@ impl KvError {
         }
     }
 
-    /// The codes of the errors after which a retry, or another member, may succeed. Their cause lies in the cluster and not in
-    /// the request.
+    /// The codes of transient errors, whose cause lies in the cluster and not in the request. The request may succeed if it is
+    /// retried or sent to another member.
     pub const TRANSIENT_CODES: [&str; 12] = [
         "not_leader",
         "no_quorum",

@@ -142,7 +142,8 @@ impl Admission {
     }
 
     /// Builds the request that consumes one use of a join ticket, and assigns `joiner` the given node ID. That ID must never
-    /// have been used. If another node has got it meanwhile, the joiner gets the next ID instead.
+    /// have been used. If another node has taken it by the time the request is applied, the joiner instead gets the ID after the
+    /// highest one so far.
     pub fn redeem_listed(hash: &SecretHash, joiner: &Joiner, NodeId(node_id): NodeId) -> Self {
         let redemption = Some(Self::redemption(hash, joiner));
         Self { op: Some(admission::Op::RedeemListed(ListedRedemption { redemption, node_id })) }
@@ -171,9 +172,9 @@ impl Admission {
         Self { op: Some(admission::Op::RaiseVersion(VersionRaise { version })) }
     }
 
-    /// Builds the request that marks a member to be removed, or to be replaced by `successor`. The successor need not be a
-    /// member yet. The request overwrites any earlier such record for the member, and has no effect on a node that is not a
-    /// member.
+    /// Builds the request that records that the member `node_id` is to be removed, or replaced by `successor`. The successor
+    /// need not be a member yet. The request overwrites any earlier such record for the member. It has no effect if `node_id` is
+    /// not a member.
     pub fn depart(node_id: NodeId, successor: Option<NodeId>) -> Self {
         let change =
             DepartureChange { node_id: node_id.0, successor: successor.map(|id| id.0), stays: false };
@@ -202,7 +203,7 @@ pub enum JoinRefusal {
     /// Other nodes have consumed all uses of the ticket.
     #[error("the ticket is used up: it has admitted as many nodes as it was issued for")]
     UsedUp,
-    /// The node's key already belongs to a member.
+    /// The joining node's public key already belongs to a member.
     #[error(
         "the node's key already belongs to node {node_id}, which has a different data directory or joined in another way"
     )]
@@ -300,8 +301,9 @@ pub struct Admitted {
 pub struct JoinCall {
     /// The hash of the secret in the node's join ticket.
     pub hash: SecretHash,
-    /// The node's identity.
+    /// The joining node's public key, its data directory's ID, whether it wants to vote, and the cluster version that it supports.
     pub joiner: Joiner,
-    /// The joining node's addresses, absent until it can be reached. A call that includes them adds the node to the membership.
+    /// The joining node's addresses, or `None` while the node cannot be reached yet. If they are present, the leader adds the
+    /// node to the membership.
     pub info: Option<NodeInfo>,
 }

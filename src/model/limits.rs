@@ -73,9 +73,9 @@ pub const TXN_OPS_MAX_COUNT: usize = 128;
 /// [`TXN_NESTED_OPS_CEILING_COUNT`] in cluster version 1 and on the Hiqlite backend.
 pub const TXN_NESTED_OPS_MAX_COUNT: usize = 2_048;
 
-/// The most bytes of keys and values that all operations of one write may return through Aspen's own API. The reply must stay
-/// small, because it is stored with the write's session to answer retries. In cluster version 1 the limit also applies to etcd's
-/// API.
+/// The most bytes of keys and values that one write may return in its reply, summed over all its operations. The limit applies
+/// to Aspen's own API, and in cluster version 1 also to etcd's API. The reply must stay small, because it is stored with the
+/// write's session to answer retries.
 pub const TXN_READ_MAX_BYTES: usize = 1792 * 1024;
 
 /// The most keys that one write may delete in cluster version 1.
@@ -96,9 +96,11 @@ pub const RANGE_MAX_KEYS: usize = 10_000;
 /// reuse freed space in its file while a read transaction is open.
 pub const RANGE_MAX_BYTES: usize = 4 * 1024 * 1024;
 
-/// The most rows that a write transaction may scan to read ranges at older revisions. It applies if the keys that are read go
-/// directly into the write's reply. Each key in a range counts as a row, and so does each change made after the requested
-/// revision. Scanning this many rows takes about a second on one core, and other writes wait meanwhile.
+/// The most rows that a write transaction may scan to read ranges at older revisions. Each key in a range counts as a row, and
+/// so does each change made after the requested revision. Scanning this many rows takes about a second on one core, and other
+/// writes wait meanwhile.
+///
+/// The limit does not apply to a request with `may_defer_keys`, whose long ranges are read only after the write is applied.
 pub const READ_ROWS_MAX_COUNT: usize = 250_000;
 
 /// Revisions of history that are kept by default. Older ones are compacted.
@@ -175,8 +177,9 @@ pub const STREAM_IDLE_MS: u64 = 5_000;
 
 /// The pause between two rounds of gossip. In a round, a node asks the members that it knows which other nodes belong to the cluster.
 ///
-/// A node that was down may not know a leader that joined meanwhile. The pause is short enough for the node to admit that leader
-/// within about one election timeout. It is also a rate limit: calls from unknown peers trigger at most one round per interval.
+/// A node that was down may not know the current leader, if the leader joined meanwhile. The pause is short enough for the node
+/// to learn of that leader, and accept its connections, within about one election timeout. The pause is also a rate limit: calls
+/// from unknown peers trigger at most one round per interval.
 pub const VOUCHING_INTERVAL_MS: u64 = 1_000;
 
 /// The time for which a stopping node waits for requests in flight, and for each of its components to stop.

@@ -142,9 +142,9 @@ pub struct NodeInfo {
 #[serde(transparent)]
 pub struct ClusterId(pub Uuid);
 
-/// Selects the middle bits of a cluster ID, which `aspen-node recover` keeps when it gives the cluster a new ID. Of these bits,
-/// 58 are random. The start and the end of the ID are replaced, because people compare IDs by those parts. The kept bits are
-/// used to check that a backup belongs to the cluster, so this mask must stay stable.
+/// A mask for the middle bits of a cluster ID, which stay the same when `aspen-node recover` gives the cluster a new ID. These
+/// bits are used to check that a backup belongs to the cluster, so the mask must stay stable. Of the 64 bits, 58 are random. A
+/// recovery replaces the start and the end of the ID, because people compare IDs by those parts.
 const ANCESTRY_BITS: u128 = 0x0000_0000_ffff_ffff_ffff_ffff_0000_0000;
 
 impl ClusterId {

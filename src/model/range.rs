@@ -14,8 +14,9 @@ use crate::error::bad;
 /// The value of `range_end` that means that the range has no upper limit.
 const LAST: &[u8] = b"\0";
 
-/// A single key or a range of keys, in the representation that etcd's messages use. If `range_end` is empty, it is `key` alone.
-/// Otherwise it is the keys from `key` up to but excluding `range_end`. A `range_end` of one zero byte means no upper limit.
+/// A single key or a range of keys, in the representation that etcd's messages use. An empty `range_end` selects only `key`. Any
+/// other `range_end` selects the keys from `key` up to but excluding `range_end`. A `range_end` of one zero byte means no upper
+/// limit.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct KeyRange {
     pub key: Bytes,

@@ -1,8 +1,9 @@
-//! Works out a node's actual release for display, because releases 0.1.1 and 0.1.2 both report their version as 0.1.0.
+//! Works out which release a node runs, for display. This is needed because releases 0.1.1 and 0.1.2 both report their version
+//! as 0.1.0.
 //!
-//! Of the two, only 0.1.2 includes `vitals` in its reports, so that field tells them apart. The newest cluster version that a
-//! member supports would do so too. But a leader records that value, so after a downgrade it is stale until a leader is elected.
-//! `src/api/console/cluster.js` has the same rule.
+//! The field `vitals` in a node's report tells the two apart: only 0.1.2 sends it. They also differ in the newest cluster
+//! version that they support, but that value is not used here. It is recorded by the leader, so after a downgrade it is stale
+//! until the next election. `src/api/console/cluster.js` detects the release in the same way.
 
 use super::{MemberCheck, NodeReport};
 

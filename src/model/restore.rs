@@ -54,8 +54,9 @@ impl RestoreStep {
         Self { id, step: Some(Step::Abort(RestoreAbort {})) }
     }
 
-    /// Creates the step that raises the store's revision as a restore does, but keeps the keys. Use it after a store has lost
-    /// its newest writes, so that new writes do not reuse their revision numbers.
+    /// Creates the step that raises the store's revision and marks all earlier revisions as compacted, without changing any key.
+    /// A restore raises the revision in the same way. Use this step after a store has lost its newest writes, so that new writes
+    /// do not reuse the lost revision numbers.
     pub fn raise_revision(id: RestoreId) -> Self {
         Self::of(id, Step::RaiseRevision(RevisionRaise {}))
     }
@@ -66,8 +67,9 @@ impl RestoreStep {
         Uuid::from_slice(&self.id).ok().map(RestoreId)
     }
 
-    /// Whether the step is safe to retry if its outcome is unknown. All steps are, except a begin and an abort without an ID. If
-    /// another restore has begun meanwhile, retrying either of those would discard that restore's staged data.
+    /// Whether the step is safe to retry if its outcome is unknown. Only two steps are unsafe: a `Begin`, and an `Abort` that
+    /// names no restore. If another restore has begun meanwhile, retrying either of them would discard that restore's staged
+    /// data.
     pub fn is_idempotent(&self) -> bool {
         self.restore_id().is_some() && !matches!(self.step, Some(Step::Begin(_)))
     }

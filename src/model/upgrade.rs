@@ -12,8 +12,8 @@ use super::{ClusterVersion, NodeId};
 pub struct PendingUpgrade {
     /// The newer cluster version.
     pub version: ClusterVersion,
-    /// The earliest time at which a downgrade stops being possible, in milliseconds since 1970. It is absent if no end is in
-    /// sight, because a member has set `cluster_version_max` or still runs an older build.
+    /// The earliest time at which a downgrade stops being possible, in milliseconds since 1970. It is absent while the upgrade
+    /// is blocked indefinitely, because a member has set `cluster_version_max` or still runs an older build.
     pub rollback_until_ms: Option<u64>,
     /// Why the cluster version cannot be raised yet: one message for each member that blocks it.
     pub held_by: Vec<String>,
@@ -29,7 +29,7 @@ pub struct RollbackTerms {
     pub window_s: u64,
     /// The node's setting `cluster_version_max`: the highest cluster version that the node allows.
     pub version_max: Option<ClusterVersion>,
-    /// How often the node has started, including this start.
+    /// How many times the node has started, including the current start.
     pub starts: u64,
     /// This node's measure of how much of the downgrade window has passed. The window is the time after an upgrade during which
     /// a downgrade stays possible.
@@ -42,8 +42,8 @@ pub struct RollbackTerms {
 pub struct WindowTimer {
     /// The cluster version that the timer is for.
     pub version: ClusterVersion,
-    /// For each node that has run a build without support for `version`: its ID, and its start count when it last started on
-    /// such a build. Sorted by node ID.
+    /// Each node's most recent start on a build that does not support `version`. An entry holds the node's ID and the number of
+    /// that start, counted over all of the node's starts. Sorted by node ID.
     pub old_starts: Vec<(NodeId, u64)>,
     /// The milliseconds that the timer has counted. The count restarts whenever `old_starts` records another start on an older build.
     pub elapsed_ms: u64,
@@ -55,9 +55,10 @@ impl WindowTimer {
         Self { version: ClusterVersion::NEWEST, old_starts, elapsed_ms: 0 }
     }
 
-    /// Merges two timers, keeping each node's latest start on an older build and the longer elapsed time. A timer that has
-    /// missed one of those starts counts as zero, because such a start resets the time. If the timers are for different
-    /// versions, `self` is returned unchanged.
+    /// Merges two timers for the same cluster version. If their versions differ, returns `self` unchanged.
+    ///
+    /// The result has each node's latest start on an older build, and the longer of the two elapsed times. Such a start resets
+    /// the time, so a timer that lacks one of these starts counts as zero.
     #[must_use]
     pub fn merge(self, other: &Self) -> Self {
         if other.version != self.version {

@@ -5,9 +5,9 @@
 //! logged only once every member's build supports it. The cluster version is part of the replicated state. The leader raises it
 //! when all members support the next version, and it is never lowered.
 //!
-//! [`Request::needs`] returns the minimum version for the request types that have been released. Do not add fields to those
-//! types. Put a new kind of request, or a new field, into the trailer that follows the request in a log entry. Then declare its
-//! version in `LoggedRequest::needs` (`store/mvcc/logged.rs`).
+//! [`Request::needs`] returns the minimum cluster version for the request types that have been released. Do not add fields to
+//! those types. Put a new kind of request, or a new field, into the log entry's trailer: the extra fields that follow the
+//! request. Then declare the cluster version that it needs in `LoggedRequest::needs` (`store/mvcc/logged.rs`).
 
 use std::fmt;
 
@@ -65,8 +65,8 @@ impl ClusterVersion {
     pub const NEWEST: Self = if cfg!(feature = "next-version") { NEXT } else { Self::FIFTH };
 }
 
-/// A test-only cluster version, which builds with the feature `next-version` support. The upgrade tests use such a build in
-/// place of a future release.
+/// A cluster version for tests only. A build supports it if the feature `next-version` is on. The upgrade tests use such a build
+/// in place of a future release.
 const NEXT: ClusterVersion = ClusterVersion(6);
 
 impl Default for ClusterVersion {

@@ -79,7 +79,7 @@ pub struct NewClientForm {
     /// The client's public key, if the client already has a key pair.
     #[serde(default)]
     pub public_key: Option<PublicKey>,
-    /// Gives the client a bearer token instead of a key.
+    /// If true, the client gets a bearer token, and authenticates with that instead of a public key.
     #[serde(default)]
     pub token: bool,
     /// The lifetime in seconds of the ticket in the reply. The client must use the ticket within this time.
@@ -91,7 +91,7 @@ pub struct NewClientForm {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NewClient {
-    /// A ticket to pass to `aspen connect`.
+    /// A one-time ticket with which the client registers its public key. Pass it to `aspen connect`.
     Ticket(String),
     /// A bearer token for the client to send in the `authorization` header.
     Token(String),

@@ -30,7 +30,7 @@ pub struct HealthForm {
     pub health: String,
     /// Whether the node is serving, or why it is not.
     pub state: NodeState,
-    /// A description of the state, for people.
+    /// A human-readable description of the field `state`.
     pub detail: String,
     /// The answering node.
     pub node_id: NodeId,
@@ -89,7 +89,7 @@ pub struct ChangeMembershipForm {
     /// The voters after the change. If it is absent, the current voters stay, except those in `remove`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub voters: Option<BTreeSet<NodeId>>,
-    /// Members that become voters, in addition to the voters that the field `voters` selects.
+    /// Members to promote to voters. They are added to the set in `voters`, or to the current voters if `voters` is absent.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub promote: BTreeSet<NodeId>,
     /// Members that leave the cluster.
@@ -235,7 +235,8 @@ pub struct PeersForm {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AddPeersForm {
-    /// The tickets of the nodes that the receiving node should add to its known peers.
+    /// The nodes that the receiving node should add to its known peers. Each is given by its ticket: the string that holds its
+    /// ID, public key and addresses.
     pub peers: Vec<String>,
 }
 

@@ -13,8 +13,8 @@ pub struct DuForm {
     pub prefix: KeyName,
 }
 
-/// The reply to `POST /du`: the sizes of the keys below a prefix. Each list has only its largest rows, in descending order of
-/// size. A row's size includes its history.
+/// The reply to `POST /du`: the sizes of the keys that have the requested prefix. The lists `prefixes` and `largest_keys` hold
+/// only the largest rows, in descending order of size. A row's size includes earlier versions that are not compacted yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct DuReplyForm {
@@ -46,7 +46,7 @@ pub struct SizeForm {
 }
 
 impl SizeForm {
-    /// An empty row for a prefix or a key.
+    /// Creates a `SizeForm` for the prefix or key `name`, with all counts at zero.
     pub fn new(name: &[u8]) -> Self {
         Self { name: KeyName::of(name), ..Self::default() }
     }

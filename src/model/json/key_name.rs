@@ -12,7 +12,7 @@ const NAME_MAX_BYTES: usize = 512;
 #[serde(try_from = "Written", into = "Written")]
 #[non_exhaustive]
 pub struct KeyName {
-    /// The bytes of the prefix or key. A node refuses a name that is longer than 512 bytes.
+    /// The bytes of the prefix or key. A node refuses a request in which they are longer than 512 bytes.
     pub bytes: Vec<u8>,
 }
 
@@ -40,7 +40,7 @@ impl KeyName {
         rest.iter().position(|byte| *byte == b'/').map_or(&self.bytes, |slash| &key[..=start + slash])
     }
 
-    /// Shortens this name to the prefix that it shares with `key`.
+    /// Shortens this name to the longest prefix that it shares with `key`. A UTF-8 name is never cut inside a character.
     pub fn widen_to(&mut self, key: &[u8]) {
         if !key.starts_with(&self.bytes) {
             let shared = self.bytes.iter().zip(key).take_while(|(own, other)| own == other).count();

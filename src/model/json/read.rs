@@ -38,7 +38,7 @@ pub enum Consistency {
     /// The read sees every write that was acknowledged before it began, whichever node it is sent to.
     #[default]
     Linearizable,
-    /// The read sees what this node has applied. No other node is contacted.
+    /// The read sees only what the answering node has applied, so it may be out of date. No other node is contacted.
     Stale,
 }
 
@@ -50,7 +50,7 @@ pub struct GetForm {
     pub key: String,
 }
 
-/// A range of keys: `prefix`, or `start` and `end`, or nothing for all keys.
+/// The range of keys to read. Set either `prefix`, or `start` and `end`. If none of them is set, the range covers all keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RangeForm {
@@ -91,7 +91,7 @@ pub struct KeyValueForm {
 /// The answer to a read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadReplyForm {
-    /// The newest revision in the state that was read.
+    /// The store's newest revision at the time of the read.
     pub revision: u64,
     /// The keys that were found, with their values, in key order.
     pub kvs: Vec<KeyValueForm>,
@@ -173,7 +173,8 @@ impl RangeForm {
             Some(prefix) => KeyRange::prefix(encoding.decode(prefix, &format_args!("{at}.prefix"))?),
             None => KeyRange::span(bytes(self.start, "start")?.unwrap_or_default(), bytes(self.end, "end")?),
         };
-        // The limit can be capped at one page, because the reply says whether more keys follow.
+        // Caps the limit at `RANGE_MAX_KEYS`, the size of one page. The client can fetch the rest, because the reply says
+        // whether more keys follow.
         let limit = signed(self.limit.unwrap_or(u64::MAX).min(limits::RANGE_MAX_KEYS as u64));
         Ok(RangeRequest { limit, keys_only: self.keys_only, ..range.into() })
     }

@@ -1,5 +1,8 @@
-//! The JSON bodies of `POST /restore`, which runs one step of a restore. A backup's rows, its catalog (leases, users, roles and
-//! clients) and the changes of an import are always sent in base64.
+//! The JSON bodies of `POST /restore`, which runs one step of a restore. These are always sent in base64:
+//!
+//! - a backup's keys and values (its rows)
+//! - a backup's catalog: its leases, users, roles and clients
+//! - the changes that an import copies from another store
 
 use data_encoding::BASE64;
 use prost::Message;
@@ -26,7 +29,7 @@ pub struct StoredBackupForm {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ChainProgressForm {
-    /// How far the chain lags: it has every write that is older than this many milliseconds. This is a duration and not a
+    /// How far the backup chain lags, in milliseconds: it has every write that is older than this. This is a duration and not a
     /// timestamp, so the sender's clock does not matter.
     pub behind_ms: u32,
 }
@@ -34,7 +37,7 @@ pub struct ChainProgressForm {
 /// The reply to `GET /backup/catalog`. The catalog is what a backup holds besides keys: the leases, users, roles and clients.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CatalogForm {
-    /// The CRC32C of the encoded catalog.
+    /// The CRC32C of the encoded catalog. A client that sends it in a later request gets the catalog only if it has changed.
     pub checksum: u32,
     /// The protobuf message `BackupCatalog` in base64. It is absent if the request carried a checksum equal to `checksum`,
     /// because the client then already has this catalog.
@@ -91,7 +94,7 @@ pub struct RestoreForm {
 pub struct RestoreCatalogForm {
     /// The ID of the restore that this step belongs to.
     pub id: RestoreId,
-    /// The message `aspen.BackupCatalog`, in base64.
+    /// One part of the catalog: the protobuf message `aspen.BackupCatalog`, in base64.
     pub part: String,
 }
 
@@ -102,7 +105,7 @@ pub struct RestoreCatalogForm {
 pub struct RestoreMirrorForm {
     /// The ID of the restore that copied the source store's keys. That restore must already be committed.
     pub id: RestoreId,
-    /// The message `aspen.RestoreMirror`, in base64.
+    /// The source store's changes: the protobuf message `aspen.RestoreMirror`, in base64.
     pub changes: String,
 }
 
@@ -112,8 +115,8 @@ pub struct RestoreReplyForm {
     /// The fields that the reply to every write has.
     #[serde(flatten)]
     pub write: WriteReplyForm,
-    /// What the step did with revisions, users, roles and clients. Only two steps return it: `mirror`, and the `commit` of a
-    /// restore that has staged a catalog.
+    /// Whether the step kept revision numbers, and which users, roles and clients it added or skipped. Only two steps return a
+    /// report: `mirror`, and the `commit` of a restore that has staged a catalog.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub report: Option<RestoreReportForm>,
 }
@@ -124,17 +127,17 @@ pub struct RestoreReportForm {
     /// Whether the restored keys kept the revision numbers that they had in the source store. If so, new revisions continue from
     /// those numbers.
     pub revisions_kept: bool,
-    /// Users that were added.
+    /// The number of users that the restore added.
     pub added_users: u64,
-    /// Roles that were added.
+    /// The number of roles that the restore added.
     pub added_roles: u64,
-    /// Clients that were added.
+    /// The number of clients that the restore added.
     pub added_clients: u64,
     /// The number of users, roles and clients in the backup that were skipped because they conflict with existing ones.
     pub skipped: u64,
     /// The names of the first skipped entries, such as "user root".
     pub skipped_names: Vec<String>,
-    /// Authentication is on after the commit.
+    /// Whether authentication is enabled after the restore is committed.
     pub auth_enabled: bool,
     /// Whether a `mirror` step (which applies the source store's changes during an import) was skipped because of a conflict. A
     /// conflict means that a client of this store has also changed one of the step's keys.
@@ -198,7 +201,7 @@ pub struct RestoreChunkForm {
     pub number: u64,
     /// CRC32C of the rows.
     pub checksum: u32,
-    /// The rows as they are stored in the backup, in base64.
+    /// The chunk's keys and values, encoded as they are in the backup, in base64.
     pub rows: String,
 }
 

@@ -1,4 +1,5 @@
-//! `POST /top`: the load by client and by prefix. Members exchange these types too, so their JSON must stay stable.
+//! The JSON bodies of `POST /top`, which measures the request load per client and per key prefix. Members exchange these types
+//! too, so their JSON must stay stable.
 
 use std::time::Duration;
 
@@ -44,10 +45,10 @@ pub struct TopReplyForm {
     pub total: LoadForm,
     /// The load grouped by address and user. It is empty unless the caller may list users.
     pub clients: Vec<TopRowForm>,
-    /// The load grouped by the next path segment after the requested prefix.
+    /// The load grouped by key prefix. Each row covers the requested prefix plus the next path segment of a key.
     pub prefixes: Vec<TopRowForm>,
-    /// The load grouped by connection, user and next path segment. It is empty unless the caller may list
-    /// users.
+    /// The load grouped by connection, user and key prefix, with the same prefixes as in `prefixes`. It is empty unless the
+    /// caller may list users.
     pub connections: Vec<TopRowForm>,
     /// The members that did not send their counts, and whose load is therefore missing from this reply.
     pub missing: Vec<NodeId>,

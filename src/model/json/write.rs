@@ -43,8 +43,8 @@ pub struct WriteForm {
     /// The encoding of keys and values in this request and its reply.
     #[serde(default, skip_serializing_if = "Encoding::is_default")]
     pub encoding: Encoding,
-    /// Apply the write twice. This field exists only in builds with the `next-version` feature, which play the next release in
-    /// upgrade tests.
+    /// Apply the write twice. This field exists only in builds with the `next-version` feature, which upgrade tests use in place
+    /// of a future release.
     #[cfg(feature = "next-version")]
     #[serde(default, skip_serializing)]
     pub runs_twice: bool,
@@ -77,7 +77,7 @@ pub struct PrefixForm {
 pub struct DeleteRangeForm {
     /// The first key; may be empty.
     pub start: String,
-    /// The end of the span, which is excluded. If it is absent, the span includes the last key.
+    /// The end of the range, which is excluded. If it is absent, the range has no upper limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub end: Option<String>,
 }
@@ -146,7 +146,7 @@ pub enum CompareWith {
     Value,
     /// The key's version: the number of writes to it, counting the write that created it.
     Version,
-    /// The revision of creation.
+    /// The revision at which the key was created.
     CreateRevision,
     /// The revision of the last change.
     ModRevision,
@@ -188,8 +188,9 @@ pub struct SessionForm {
     pub id: Uuid,
     /// The write's number in its session, from 1 on. A retry repeats it.
     pub sequence: u64,
-    /// A revision that the client saw before it first sent this write. It matters if the cluster does not know the session. If
-    /// the cluster may have forgotten any session since this revision, it refuses the write, because the write could be a retry.
+    /// A revision that the client saw before it first sent this write. The cluster uses it only for an unknown session, which
+    /// may be new or may have been forgotten. If any session may have been forgotten since this revision, the write could be a
+    /// retry, so the cluster refuses it.
     #[serde(default)]
     pub since: u64,
 }
@@ -225,8 +226,8 @@ impl WriteForm {
             txn.into_txn(encoding)?.into()
         } else {
             let CompactForm { revision } = self.compact.expect("exactly one operation was sent");
-            // Request a physical compaction in etcd's sense, because an operator who compacts by hand is waiting for disk space
-            // to be freed.
+            // Set etcd's `physical` flag, which makes the reply wait for the deletion of the compacted history. An operator who
+            // compacts by hand is waiting for disk space to be freed.
             CompactionRequest { revision: signed(revision), physical: true }.into()
         };
         let session = self.session.map(|form| Session::of(form.id, form.sequence, signed(form.since).into()));

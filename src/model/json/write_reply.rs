@@ -15,7 +15,7 @@ use crate::{
 pub struct WriteReplyForm {
     /// The store's revision after the write.
     pub revision: u64,
-    /// Whether every comparison held.
+    /// Whether all comparisons of the transaction were true. It is also true for a write without comparisons.
     pub succeeded: bool,
     /// One result for each operation that ran.
     pub results: Vec<OpResultForm>,
