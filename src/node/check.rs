@@ -40,8 +40,8 @@ pub fn check_start(config: &Config) -> Result<Vec<String>, NodeError> {
     Ok(skipped.chain(ignored.iter().map(ToString::to_string)).collect())
 }
 
-/// Checks that the settings agree with the data directory's backend, key and stored metadata. Returns the `peers` entries that
-/// the node would ignore.
+/// Checks that the settings agree with the contents of the data directory: the backend that wrote it, the node's key, and the
+/// stored metadata. Returns the `peers` entries that the node would ignore.
 fn check_data_dir(config: &Config) -> Result<Vec<IgnoredPeer>, NodeError> {
     let dir = config.data_dir.as_path();
     #[cfg(feature = "hiqlite")]
@@ -64,8 +64,8 @@ fn check_data_dir(config: &Config) -> Result<Vec<IgnoredPeer>, NodeError> {
     }
 }
 
-/// Checks that the join ticket, node ID, key and peers agree with each other and with the `stored` metadata. Returns the `peers`
-/// entries that the node would ignore.
+/// Checks that the join ticket, the node ID, the node's public `key` and `peers` agree with each other and with the `stored`
+/// metadata. Returns the `peers` entries that the node would ignore.
 fn check_member(
     config: &Config,
     dir: &Path,

@@ -102,7 +102,7 @@ pub struct Config {
     pub unix_socket_group: Option<String>,
     /// The URLs that etcd's member list advertises to clients for this node. If this is empty, one URL is derived from `http_addr`.
     pub advertise_client_urls: Vec<ClientUrl>,
-    /// Additional host names under which the node accepts HTTP requests that carry no token.
+    /// Additional host names that HTTP requests may use to address this node. The list matters only if the node requires no token.
     pub allowed_hosts: Vec<AllowedHost>,
     /// An additional address that serves only health probes and metrics, without TLS and without requiring a token.
     #[serde(default, deserialize_with = "listen_addr::optional")]
@@ -143,10 +143,12 @@ pub struct Config {
     pub client_keys: Vec<ClientSetting>,
     /// Whether the node turns etcd's authentication on and keeps it on. `false` does not turn it off.
     pub auth_enabled: bool,
-    /// The users that this node creates in the cluster, keyed by name. The node undoes manual changes to what is declared here.
+    /// The users that this node creates in the cluster, keyed by name. If someone changes a declared property of such a user,
+    /// the node changes it back.
     #[serde(default)]
     pub users: BTreeMap<String, UserSetting>,
-    /// The roles that this node creates in the cluster, keyed by name. The node undoes manual changes to what is declared here.
+    /// The roles that this node creates in the cluster, keyed by name. If someone changes a declared property of such a role,
+    /// the node changes it back.
     #[serde(default)]
     pub roles: BTreeMap<String, RoleSetting>,
     /// How a new node bootstraps or joins its cluster.
@@ -163,8 +165,8 @@ pub struct Config {
     pub name: Option<String>,
     /// Whether a node that has lost its data rejoins automatically.
     pub healing: Healing,
-    /// The initial delay, in seconds, before a machine that keeps losing its data may rejoin the cluster automatically again.
-    /// The delay grows with further repeats.
+    /// The initial backoff, in seconds, for a machine that has lost its data repeatedly. The machine must wait this long before
+    /// it rejoins the cluster automatically. The backoff grows with further losses.
     pub healing_backoff_s: u64,
     /// For how many seconds a downgrade to the previous release stays possible after all members are upgraded.
     pub rollback_window_s: u64,
@@ -237,9 +239,9 @@ pub enum Storage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ControlBackend {
-    /// openraft.
+    /// Aspen's own store, replicated with the openraft library.
     Raft,
-    /// hiqlite.
+    /// Hiqlite, a library that replicates an SQLite database with Raft.
     Hiqlite,
 }
 
@@ -301,11 +303,11 @@ pub struct KvConfig {
     pub max_txn_ops: usize,
     /// The maximum encoded size of a write request.
     pub max_request_bytes: usize,
-    /// How the values that this node accepts are compressed.
+    /// How this node compresses the values that clients write through it.
     pub compression: Compression,
 }
 
-/// How a node compresses new values. It reads all stored values, whatever this is set to.
+/// How a node compresses new values. The choice does not affect reads: a node can read both compressed and uncompressed values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Compression {
@@ -328,8 +330,8 @@ pub struct Sources<'a> {
     pub flags: &'a Flags,
     /// All environment variables. Those that begin with `ASPEN_` are settings.
     pub environment: Vec<(OsString, OsString)>,
-    /// Validates one entry of `peers` that is given as a ticket (a string with a node's ID, key and addresses). The error says
-    /// why the ticket is invalid.
+    /// Validates a `peers` entry that is a ticket: a string with a node's ID, public key and addresses. The error says why the
+    /// ticket is invalid.
     pub validate_peer: fn(&str) -> Result<(), String>,
 }
 
@@ -526,8 +528,8 @@ fn bad_value(figment: &Figment, error: &figment::Error) -> ConfigError {
     let path = error.path.join(".");
     let key = schema::find(&path).or_else(|| schema::find_parent(&path));
     let Some(key) = key else {
-        // The error is not about a single setting, so a table such as `raft` was given a value that is not a table.
-        // `Layer::origin` needs a key to describe the source, so pass it the table's first key.
+        // No single setting matches the error's path. So the error must be about a table such as `raft`, which was given a value
+        // that is not a table. `Layer::origin` needs a setting to describe the source, so pass it the table's first setting.
         let table = error.path.first().cloned().unwrap_or_default();
         let keys = KEYS.iter().find(|key| key.name.starts_with(&format!("{table}.")));
         let key = keys.expect("unknown keys are refused layer by layer, before values are read");

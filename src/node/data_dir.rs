@@ -272,9 +272,9 @@ pub(super) fn write_endpoint_file(dir: &Path, ticket: &str) -> Result<(), DataDi
     written.map_err(|source| DataDirError::of(&path, source))
 }
 
-/// Creates the directory and any missing ancestors, and makes them durable by calling `sync_dir` on the parent of each directory
-/// in the path. Otherwise a power cut could lose the directory, and the acknowledged writes in it. The syncs are repeated at
-/// every start until the directory holds a node's data.
+/// Creates the directory `path` and any missing ancestors. To make them durable, it calls `sync_dir` on the parent of each
+/// directory in the path. Otherwise a power cut could lose the data directory, and the acknowledged writes in it. The syncs are
+/// repeated at every start until the directory holds a node's data.
 fn create(path: &Path, sync_dir: impl Fn(&Path) -> io::Result<()>) -> Result<(), DataDirError> {
     let missing = missing_directories(path);
     match fs::metadata(path) {
@@ -298,9 +298,9 @@ fn create(path: &Path, sync_dir: impl Fn(&Path) -> io::Result<()>) -> Result<(),
     for dir in named.into_iter().rev() {
         let parent = disk::parent(dir);
         match sync_dir(parent) {
-            // Ignore a failed sync if `dir` existed before this call. An existing directory is synced only as a precaution, in
-            // case an earlier start created it and was killed before syncing. If this process cannot sync its parent, another
-            // user must have created it, so the precaution is not needed.
+            // A failed sync is an error only if this call created `dir`. An existing `dir` is synced only in case an earlier
+            // start created it and was killed before syncing. But if this process cannot sync the parent, another user must have
+            // created `dir`, so that case does not apply.
             Err(source) if missing.contains(&dir) => return Err(DataDirError::of(parent, source)),
             _ => {}
         }
@@ -394,8 +394,9 @@ fn open_lock(dir: &File, access: OFlags) -> io::Result<File> {
     let file = match rustix::fs::openat(dir, LOCK_FILE_NAME, flags, Mode::RUSR | Mode::WUSR) {
         Ok(file) => File::from(file),
         Err(Errno::LOOP) => return Err(strange()),
-        // Use a separate error if the inaccessible file is a hard link. The usual "permission denied" error advises changing the
-        // owner, which would give another user's file to the node's user.
+        // Return a specific error if the inaccessible lock file is a hard link. The usual "permission denied" error advises
+        // changing the owner. Following that advice would give the linked file, which belongs to another user, to the node's
+        // user.
         Err(Errno::ACCESS) if is_linked() => {
             return Err(io::Error::other("it is a hard link to a file of another user. Remove it"));
         }

@@ -9,7 +9,8 @@ use aspen_store::metadata::Metadata;
 pub(crate) use self::initial_cluster::InitialCluster;
 use crate::config::{Config, ConfigError, Healing};
 
-/// The default UDP port as a host suffix. It is stripped when a machine name is derived from a host and port.
+/// The default UDP port for connections between nodes, written as the suffix of a `host:port` string. It is stripped when a
+/// machine name is derived from such a string.
 const DEFAULT_PORT: &str = ":4601";
 
 /// The node's current settings, with the member lists `peers` and `initial_cluster` already parsed. A configuration reload
@@ -29,8 +30,9 @@ impl MemberSettings {
         Ok(Self { config: config.clone(), peers, names: InitialCluster::of(config)?, host_name: host_name() })
     }
 
-    /// Updates the `Declaration` that this node reports to the leader. It carries the machine's name, the configured member
-    /// list, and the settings for healing and downgrades.
+    /// Updates the `Declaration`, the summary of its settings that this node reports to the leader. The summary has the
+    /// machine's name, the configured member list, and the settings for downgrades and for healing (automatic recovery from data
+    /// loss).
     pub fn declare(&self, metadata: &Metadata, replica: &Replica) {
         let config = &self.config;
         let list = self.list(metadata);
@@ -43,8 +45,9 @@ impl MemberSettings {
                 forbids_healing: config.healing == Healing::Off,
                 healing_backoff_s: config.healing_backoff_s,
                 lost: std::mem::take(&mut own.lost),
-                // If this node's settings declare users, report that immediately, even before the node has compared them with
-                // the cluster's users. Until that report, other nodes could overwrite the passwords that this node declares.
+                // If this node's settings declare users, report that fact immediately, even before the node has compared them
+                // with the cluster's users. As long as other nodes do not know this, they could overwrite the passwords that
+                // this node declares.
                 users: own.users.take().or_else(|| (!config.users.is_empty()).then(Default::default)),
                 rollback: Some(RollbackTerms {
                     window_s: config.rollback_window_s,
@@ -81,9 +84,9 @@ impl MemberSettings {
             list.iter().find(|listed| listed.public_key == Some(key)).and_then(|listed| listed.name.clone());
         self.config.name.clone().or(declared).unwrap_or_else(|| {
             let host = self.host_name.clone();
-            // Append the port, so that several nodes on one host get different names. If the port is 0, append the start of the
-            // key instead. The default port is dropped again below, unless the host name is numeric and would look like a node
-            // ID without it.
+            // Append the port, so that several nodes on one host get different names. If the port is 0, append the first digits
+            // of the node's public key instead. The default port is removed again below, except after a numeric host name, which
+            // alone would look like a node ID.
             let name = match self.config.iroh_addr.port() {
                 0 => format!("{host}:{}", key.short()),
                 port => format!("{host}:{port}"),

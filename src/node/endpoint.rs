@@ -14,8 +14,9 @@ use crate::config::{Config, NetworkProfile};
 use crate::error::NodeError;
 use crate::identity::Identity;
 
-/// Returns how this node's endpoint reaches other nodes: its bind address, its relay servers, and whether paths may be direct.
-/// With a join ticket, the result also has a `RelayPass`, which proves to a relay that this node holds the ticket.
+/// Returns the settings by which this node's endpoint reaches other nodes: its bind address, its relay servers, and whether
+/// direct paths are allowed. If `ticket` is given, the result also has a `RelayPass`, which proves to a relay that this node
+/// holds that join ticket.
 pub(crate) fn reach(config: &Config, identity: &Identity, ticket: Option<&JoinTicket>) -> Reach {
     let pass = ticket.map(|ticket| RelayPass::of(ticket, &identity.public_key()));
     Reach { bind_addr: config.iroh_addr, relay: config.relay(), paths: config.iroh_paths, pass }

@@ -1,9 +1,9 @@
-//! The driver for the state machine in [`aspen_membership::entry`], which decides how this machine joins its cluster and remains
-//! a member.
+//! Drives the entry state machine ([`aspen_membership::entry`]), which decides how this machine joins its cluster and remains a
+//! member.
 //!
 //! The driver carries out the state machine's actions, both before Raft starts (`starting`) and while it runs (`running`). It
-//! also holds the secrets of join tickets on the state machine's behalf. The driver must never make a decision itself, because
-//! the simulation tests run only the state machine.
+//! also holds the secrets of join tickets, which the state machine knows only by name. The driver must never make a decision
+//! itself, because the simulation tests run only the state machine.
 
 mod calls;
 pub(crate) mod poll;
@@ -36,8 +36,10 @@ use crate::config::{Bootstrap, Config, Storage};
 use crate::declaration::MemberSettings;
 use crate::error::NodeError;
 
-/// The reason that is reported when the state machine requests a restart. That happens in two cases: the node has stored a new
-/// node ID, or has recorded that its data no longer diverges from the cluster's.
+/// The reason that is reported when the entry state machine asks to restart the process. It asks in two cases:
+///
+/// - The node has stored a new node ID that the cluster assigned.
+/// - The node has recorded that its data no longer diverges from the cluster's.
 const ADMITTED: &str = "its cluster has admitted this machine";
 
 /// A channel that holds the current `NameServer`, if any. That server answers other nodes that call this one by its host name in
@@ -70,8 +72,11 @@ impl<'a> Driver<'a> {
         Self { node, key, settings, secrets, lookups: Mutex::default(), fresh }
     }
 
-    /// Runs the state machine, beginning with `event`, and carries out its actions. Returns `None` on `Action::Open` (open the
-    /// node's metadata). On `Action::Start` (start the node), returns the join ticket to start with, if there is one.
+    /// Runs the entry state machine, beginning with `event`, and carries out its actions until one of them ends the run:
+    ///
+    /// - `Action::Open` lets the caller open the node's metadata. The result is `None`.
+    /// - `Action::Start` lets the caller start the node. The result is the join ticket to start with, if there is one.
+    /// - `Action::Restart` and `Action::Fail` are returned as errors.
     async fn run(&self, mut event: Event) -> Result<Option<JoinTicket>, NodeError> {
         let mut entry = Entry::new(self.settings(), self.fresh);
         let began = Instant::now();
@@ -204,8 +209,8 @@ impl<'a> Driver<'a> {
             .clone()
     }
 
-    /// Converts a join ticket to the state machine's `Ticket`, which holds only `name` in place of the secret. The driver keeps
-    /// the real secret under `name`.
+    /// Converts a join ticket to the state machine's `Ticket`, in which the label `name` replaces the ticket's secret. The
+    /// driver stores the real secret under that label.
     fn conceal(&self, name: Secret, ticket: Option<JoinTicket>) -> Option<Ticket> {
         let ticket = ticket?;
         self.keep(name, ticket.secret.clone());
@@ -239,8 +244,8 @@ fn settings_of(config: &Config, key: PublicKey) -> Settings {
     }
 }
 
-/// Whether this member has been given a new key, and may therefore ask for a new node ID. For that, `key` must differ from the
-/// key in the `stored` metadata, and must be listed in `peers`. See [`entry::has_new_key`].
+/// Whether this member has been given a new key pair, and may therefore ask for a new node ID. The public `key` must differ from
+/// the one in the `stored` metadata, and must be listed in `peers`. See [`entry::has_new_key`] for the remaining conditions.
 pub(crate) fn has_new_key(config: &Config, stored: &Metadata, key: PublicKey) -> bool {
     let settings = Settings { peers: config.listed_peers().unwrap_or_default(), ..settings_of(config, key) };
     entry::has_new_key(&settings, &facts::directory(stored))
@@ -287,9 +292,9 @@ pub(crate) fn carry_out_admission(dir: &Path, key: PublicKey) -> Result<(), Node
     Ok(stored_admission::carry_out(&disk, dir, key, own_cluster, text)?)
 }
 
-/// Runs `change` on a blocking thread, to write or remove the data directory's marker files. A marker records that the directory
-/// has diverged from the cluster, or is a copy of another node's. A failure is only logged, because the leader's next answer
-/// triggers the same change again.
+/// Runs `change` on a blocking thread, to write or remove marker files in the data directory. A marker file records that the
+/// directory's data has diverged from the cluster's, or that the directory is a copy of another node's. A failure is only
+/// logged, because the change is tried again when the leader next answers this node.
 async fn change_markers(change: impl FnOnce() -> std::io::Result<()> + Send + 'static) {
     if let Err(error) = blocking(change).await {
         tracing::warn!("{error}");

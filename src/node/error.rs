@@ -147,8 +147,8 @@ pub enum NodeError {
     /// The node cannot bind `iroh_addr`, its UDP address for connections between nodes.
     #[error(transparent)]
     Bind(#[from] BindError),
-    /// `initial_cluster` is set, but an earlier start without that setting has already stored a node ID in the data directory.
-    /// That node never became part of a cluster.
+    /// `initial_cluster` is set, but the data directory already has a node ID, and belongs to no cluster. An earlier start
+    /// without `initial_cluster` stored that ID.
     #[error("the data directory {} has a node ID from a start without initial_cluster, but belongs to no cluster and holds no data. Empty it, and start the node again", dir.display())]
     UnusedId {
         /// The data directory.
@@ -298,9 +298,9 @@ impl NodeError {
         }
     }
 
-    /// Whether corrupt or missing files in `dir` may have caused this error, in which case the node should try to heal
-    /// automatically. It is false if the data belongs to another cluster or comes from release 0.1.0, because such data is never
-    /// healed.
+    /// Whether corrupt or missing files in `dir` may have caused this error. If so, the node should try to heal: to repair its
+    /// data or rejoin the cluster automatically. Returns false if the data belongs to another cluster or comes from release
+    /// 0.1.0, because such data is never healed.
     pub(super) fn may_be_corruption(&self, dir: &Path) -> bool {
         match self {
             Self::Metadata(error) => {

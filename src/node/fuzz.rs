@@ -8,15 +8,15 @@ use aspen_store::fuzz::{Seeds, changes, chunks, values};
 
 use crate::config;
 
-/// The memory that a target may use for each byte of its input. The factor is high because an empty operation takes two bytes
-/// encoded but 128 bytes decoded, and the list that holds it has spare capacity and is copied as it grows.
+/// The memory that a fuzz target may use for each byte of its input. The factor is high because an empty transaction operation
+/// takes two bytes encoded, but 128 bytes decoded. The list of operations also has spare capacity, and is copied as it grows.
 const BYTES_PER_INPUT_BYTE: u64 = 512;
 
-/// Memory that a target may hold whatever its input, for buffers and for an empty store.
+/// The base memory allowance of a fuzz target, regardless of its input's length. It covers buffers and an empty store.
 const FIXED_BYTES: u64 = 256 * 1024;
 
 /// Replaces `FIXED_BYTES` as the base memory allowance of a fuzz target that reads a file in chunks. It is larger, because such
-/// a target allocates as many bytes as a chunk claims to have.
+/// a target allocates a chunk's declared length before it reads the chunk.
 const FILE_FIXED_BYTES: u64 = 8 * 1024 * 1024;
 
 /// A fuzz target, which tests one decoder or all decoders of one protocol.

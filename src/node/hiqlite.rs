@@ -76,7 +76,8 @@ const _: () = assert!(ELECTION_LAN_TIMEOUT_MS.1 < ELECTION_WAN_TIMEOUT_MS.0);
 const _: () = assert!(ELECTION_WAN_TIMEOUT_MS.1 <= QUORUM_LOST_AFTER_MS);
 
 /// A placeholder node ID that no real node has. While a node waits to be added to a cluster, its Hiqlite configuration lists its
-/// own address a second time under this ID. Without a second entry, Hiqlite's join loop would spin. See [`node_config`].
+/// own address a second time under this ID. Hiqlite's join loop pauses only if another node is listed, and would otherwise spin.
+/// See [`node_config`].
 const ECHO_ID: u64 = u64::MAX;
 
 /// The text that the API returns as this node's ticket if the process is only a client of a Hiqlite cluster. A real ticket holds
@@ -248,8 +249,8 @@ fn refuse_other_backend(dir: &Path, home: &Path, mode: HiqliteMode) -> Result<()
 
 /// Returns whether and when this node may bootstrap a cluster. Only node 1 may.
 ///
-/// For node 1, this also returns a `Notify` that the caller must wait on before it starts Hiqlite. It is notified at once if
-/// `bootstraps_now` is true, and otherwise by `aspen init`.
+/// For node 1, this also returns a `Notify` that the caller must wait on before it starts Hiqlite. The `Notify` fires at once if
+/// `bootstraps_now` is true, and otherwise when an operator runs `aspen init`.
 fn bootstrap_policy(
     config: &Config,
     node_id: NodeId,
@@ -266,7 +267,8 @@ fn bootstrap_policy(
     (BootstrapPolicy::OnInit(may_bootstrap.clone()), Some(may_bootstrap))
 }
 
-/// Whether node 1 starts without waiting for `aspen init`.
+/// Whether node 1 starts Hiqlite without waiting for `aspen init`. It does if the `bootstrap` setting is `auto`, or if Hiqlite
+/// has been started in this data directory before.
 fn bootstraps_now(config: &Config, membership: &Membership) -> bool {
     config.bootstrap == Bootstrap::Auto || membership.is_known
 }
@@ -370,7 +372,7 @@ async fn embedded(
     if !membership.is_known {
         membership.claim(ticket)?;
     }
-    // Start Hiqlite in a task of its own, because it panics on unexpected conditions.
+    // Start Hiqlite in a task of its own. Hiqlite panics on unexpected conditions, and the task turns such a panic into an error.
     let starting = tokio::spawn(hiqlite::start_node(settings));
     let abort = starting.abort_handle();
     let Some(started) = stop.run_until_cancelled(starting).await else {
@@ -508,8 +510,8 @@ fn banner(
     }
 }
 
-/// A stub `NodeAgents` for the Hiqlite backend: it lists no nodes and refuses all requests. This backend has no agents, which on
-/// the Raft backend answer requests to inspect or operate a node.
+/// A stub `NodeAgents` for the Hiqlite backend: it lists no nodes and refuses all requests. Agents answer requests to inspect or
+/// operate a node, and exist only with the Raft backend.
 struct NoAgents;
 
 #[async_trait]

@@ -86,8 +86,8 @@ pub struct ProcessContext {
     pub settings: Loaded,
     /// Reads the settings again when a reload is requested.
     pub source: SettingsSource,
-    /// The text of the [`NodeError::Examine`] that made this process re-execute its binary, if any. Such an error means that the
-    /// previous run failed, possibly from corruption, so this start examines the data directory.
+    /// The error that ended the previous run, if that was a [`NodeError::Examine`]: a failure that corrupt data may have caused.
+    /// After such an error the process re-executes its binary, and this start examines the data directory.
     pub failure: Option<String>,
 }
 
@@ -153,7 +153,7 @@ async fn run_on_raft(
             }
         }
         // If a task has failed or the node wants to restart, do not tell systemd that the node is stopping. The process may
-        // re-execute its binary, and systemd would not let the unit continue after that notification.
+        // re-execute its binary and keep running, but after that notification systemd would end the unit.
         () = tasks_stop.cancelled() => {}
         _ = node.restart.0.wait() => {}
     }
@@ -290,8 +290,8 @@ impl Node {
         })
     }
 
-    /// Waits until the node should begin to shut down, and then cancels `stop.now`. If the request is for a restart, this also
-    /// waits for the node's turn, so that voters restart one at a time.
+    /// Waits until the node should begin to shut down, and then cancels `stop.now`. If a restart was requested rather than a
+    /// plain stop, this first waits for the node's turn, so that voters restart one at a time.
     async fn await_stop(&self, stop: &Stop) {
         stop.asked.cancelled().await;
         let findings = &self.running.services.replica.findings;
@@ -341,12 +341,12 @@ impl Node {
     }
 }
 
-/// How long each step of a stop may take.
+/// The timeout for one step of the node's shutdown, such as finishing the requests in flight.
 fn stop_timeout() -> Duration {
     Duration::from_millis(limits::STOP_TIMEOUT_MS)
 }
 
-/// Bootstraps a single-node cluster, unless this node already belongs to a cluster or knows of any peer.
+/// Bootstraps a single-node cluster, but only if this node belongs to no cluster yet and knows no peers.
 pub(crate) async fn bootstrap_if_new(
     raft: &RaftHandle,
     metadata: &Metadata,

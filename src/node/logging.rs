@@ -184,7 +184,7 @@ fn library_defaults(filter: &str) -> Vec<&'static str> {
 }
 
 fn filter_of(filter: &str) -> Result<EnvFilter, TelemetryError> {
-    // Always enable the audit records, because no filter may hide them.
+    // Always enable the log lines of the audit log, because no filter may hide them.
     let audit = "aspen::audit=info".parse().expect("it is a directive");
     parse_filter(filter)
         .map(|filter| filter.add_directive(audit))
@@ -213,8 +213,8 @@ type Filter = reload::Layer<EnvFilter, Registry>;
 type Filtered = Layered<Filter, Registry>;
 type Output = Box<dyn Layer<Filtered> + Send + Sync>;
 
-/// Builds the tracing subscriber. The filter and each output are separate layers for speed: combined into one layer, the filter
-/// would be evaluated at every log statement of every library.
+/// Builds the tracing subscriber. The filter and each output are separate layers, for speed. If they were combined into one
+/// layer, the filter would be evaluated at every log statement of every library.
 fn subscriber(
     filter: Filter,
     output: Output,
@@ -223,9 +223,9 @@ fn subscriber(
     tracing_subscriber::registry().with(filter).with(output).with(problems).with(filter_fn(has_no_password))
 }
 
-/// Keeps a proxy password out of the logs, by returning false for the debug and trace lines of iroh's TLS client. Those lines
-/// print iroh's request to the node's own gateway proxy, including the gateway's password. A filter directive would not be
-/// enough, because a more specific directive could override it.
+/// A log filter that drops the debug and trace lines of iroh's TLS client, by returning false for them. Those lines show iroh's
+/// request to the node's own gateway proxy, which includes the gateway's password. A filter directive would not be enough,
+/// because a more specific directive could override it.
 fn has_no_password(metadata: &Metadata<'_>) -> bool {
     metadata.target() != "iroh_relay::client::tls" || *metadata.level() < Level::DEBUG
 }

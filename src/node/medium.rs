@@ -6,8 +6,7 @@
 //! # Invariants
 //!
 //! - An in-memory node never changes what an on-disk node has stored in the same directory.
-//! - Once a node ID has been in a cluster with other members, a node may start under that ID only if it still has that ID's Raft
-//!   log and votes.
+//! - A node may reuse an ID that has been in a cluster with other members only if it still has that ID's Raft log and votes.
 
 mod record;
 
@@ -92,11 +91,11 @@ impl Medium {
         }
     }
 
-    /// Checks that the node may start on this medium, and then records in `dir` whether this run is in memory. `dir` is the
-    /// locked data directory. This function blocks.
+    /// Checks that the node may start with this storage (disk or memory), and then records in `dir` whether this run is in
+    /// memory. `dir` is the locked data directory. This function blocks.
     ///
-    /// The check fails if the node would reuse an ID without that ID's earlier Raft votes. `joins` says whether the node has a
-    /// join ticket, with which it gets a new ID.
+    /// The check fails if the node would reuse a node ID whose earlier Raft votes it no longer has. `joins` says whether the
+    /// node has a join ticket, with which it gets a new ID.
     pub(super) fn claim(&self, config: &Config, dir: &Path, joins: bool) -> Result<(), MediumError> {
         self.check(config, dir, joins)?;
         let before = Record::read(dir)?;
@@ -124,8 +123,9 @@ impl Medium {
         // second cluster at its old address.
         let is_reused = |node_id: &NodeId| config.node_id.map_or(!joins, |given| given == *node_id);
 
-        // Decide whether the data on disk has the node's latest Raft votes. Assume that it does not if it is from a single-node
-        // cluster, and the same ID also ran in memory with other members. That in-memory run may be the more recent one.
+        // Decide whether the data on disk has the node's latest Raft votes. The data is treated as outdated if it is from a
+        // single-node cluster, and the same ID also ran in memory with other members. That in-memory run may be the more recent
+        // one.
         let is_current = |stored: &Metadata| {
             let is_older = stored.peers().is_empty() && before.former_ids.contains(&stored.node_id());
             stored.cluster_id().is_some() && !is_older
@@ -160,7 +160,7 @@ impl Medium {
         self.disk().exists(path).unwrap_or(false)
     }
 
-    /// Returns a function that measures the medium's free space.
+    /// Returns a function that measures the free space for the node's files: on the file system of `dir`, or in memory.
     pub(super) fn probe(&self, dir: &Path) -> Probe {
         match self.clone() {
             Self::DataDir => statvfs::probe(dir),
@@ -212,12 +212,12 @@ async fn record_membership(raft: RaftHandle, node_id: NodeId, dir: PathBuf) -> R
     Ok(tokio::task::spawn_blocking(add).await??)
 }
 
-/// Refuses `verify`, `repair` and `recover` for an in-memory node, which has no data on disk. For any other node, it returns
-/// `locked` unchanged.
+/// Refuses the offline tools `verify`, `repair` and `recover` for an in-memory node, which has no data on disk. For any other
+/// node, returns `locked` unchanged.
 ///
-/// `locked` is the result of locking the data directory. The refusal also replaces a "directory in use" error, so that the
-/// operator is not told to stop an in-memory node. The data directory must be the working directory, and `name` is its path for
-/// the error message.
+/// `locked` is the result of locking the data directory. If it is a "directory in use" error, the refusal replaces that too, so
+/// that the operator is not told to stop an in-memory node. The data directory must be the working directory, and `name` is its
+/// path for the error message.
 pub(super) fn refuse_offline_tools<T>(
     locked: Result<T, DataDirError>,
     name: &Path,

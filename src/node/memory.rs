@@ -1,6 +1,8 @@
-//! Sizes a node's caches and pools from its memory limit. The memory that its settings require is reserved first.
+//! Sizes a node's caches and memory pools from its memory limit. Memory that the settings require, such as for a larger cache or
+//! larger requests, is subtracted first.
 //!
-//! An in-memory node keeps its log and state as files in memory. These files may take at most `(memory limit - PROCESS_BYTES) / 2`.
+//! An in-memory node keeps its log and state as files in memory. These files may take at most half of what remains of the memory
+//! limit after `PROCESS_BYTES`.
 
 use aspen_model::limits;
 use aspen_store::memory::{AMPLE_BYTES, MEMORY_MIN_BYTES, MemorySizes};
@@ -9,7 +11,8 @@ use bytesize::ByteSize;
 use crate::config::{Config, Storage};
 use crate::os::memory::{available_bytes, limit_bytes};
 
-/// The files of an in-memory node may take at most the available memory divided by this number.
+/// The memory that an in-memory node could use is divided by this number to get the capacity for its files (its log and state).
+/// This applies both to the memory limit minus `PROCESS_BYTES`, and to the machine's free memory.
 const FILES_DIVISOR: u64 = 2;
 
 /// The part of the memory limit that an in-memory node reserves for the process itself, and never uses for its in-memory files.
@@ -18,7 +21,7 @@ const PROCESS_BYTES: u64 = 128 * 1024 * 1024;
 /// The smallest capacity for the files of an in-memory node. An empty node needs a few megabytes to start.
 const CAPACITY_MIN_BYTES: u64 = 16 * 1024 * 1024;
 
-/// Limits the page cache of an in-memory node to the capacity of its in-memory files divided by this number. The cache is kept
+/// The page cache of an in-memory node is at most the capacity of its in-memory files divided by this number. The cache is kept
 /// small because it only duplicates data that is already in memory.
 const CACHE_DIVISOR: u64 = 16;
 
@@ -35,9 +38,9 @@ pub(crate) fn sizes(config: &Config) -> MemorySizes {
     let cache_max_bytes = files_bytes.map_or(u64::MAX, |bytes| bytes / CACHE_DIVISOR);
     let cache_bytes = config.storage_options.cache_bytes.map(|bytes| bytes.min(cache_max_bytes));
     let cache_beyond_default = |limit_bytes: u64| {
-        // Compute by how much the configured cache exceeds the default cache. Use the default for a memory limit of at most
-        // `AMPLE_BYTES`, although higher limits have a larger default. The code below subtracts the excess from the limit, and
-        // the reduced limit may no longer get that larger default.
+        // Compute by how much the configured cache exceeds the default cache. The code below subtracts this excess from the
+        // memory limit. Limits above `AMPLE_BYTES` have a larger default cache, but the reduced limit may no longer qualify for
+        // it. So compare with the default for a limit of at most `AMPLE_BYTES`.
         let default_bytes = MemorySizes::within(limit_bytes.min(AMPLE_BYTES)).cache_bytes;
         cache_bytes.unwrap_or(0).saturating_sub(default_bytes as u64)
     };

@@ -32,14 +32,14 @@ pub const SECONDS_BUCKETS: &[f64] = &[
     10.0, 30.0,
 ];
 
-/// The buckets for batch sizes, from one entry to the longest batch.
+/// The histogram buckets for the number of log entries in a batch, from one entry to the longest batch.
 pub const ENTRIES_BUCKETS: &[f64] =
     &[1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0, 2048.0, 4096.0];
 
 /// The default buckets of Prometheus, which etcd uses for gRPC.
 const GRPC_BUCKETS: &[f64] = &[0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
-/// The prefix of the names of the transport's metrics. It must stay stable.
+/// The name prefix of the metrics of the transport, which carries the traffic between nodes. It must stay stable.
 const TRANSPORT: &str = "aspen_transport_";
 
 /// Why the metrics registry cannot be set up.

@@ -80,7 +80,7 @@ pub enum OfflineError {
         /// The cause.
         source: Box<MigrationError>,
     },
-    /// The file in which the node records the recoveries of its cluster could not be read or written.
+    /// The file that records recoveries (`aspen-node recover`) of this node's cluster could not be read or written.
     #[error("cannot update {}: {source}. Check the disk, then run this command again", dir.join(RECORD_FILE).display())]
     Record {
         /// The directory.
@@ -118,7 +118,7 @@ impl From<DataDirError> for OfflineError {
     }
 }
 
-/// Checks a data directory.
+/// Checks the files of a stopped node's data directory for corruption. The outcome has the report, as JSON if `as_json` is set.
 ///
 /// # Errors
 /// If the directory could not be checked. Corruption is reported in the outcome instead.
@@ -213,8 +213,8 @@ pub fn recover(dir: &Path, yes: bool) -> Result<Outcome, OfflineError> {
     Ok(Outcome { text, is_healthy: true })
 }
 
-/// Saves a record of this recovery, with the addresses of the old cluster's other members. This must happen before the recovery
-/// removes them from the membership, because the node later needs the addresses to tell them to stop.
+/// Saves a record of this recovery, with the addresses of the old cluster's other members. The node later needs those addresses
+/// to tell the members to stop. So call this before the recovery removes them from the membership.
 fn note_recovery(plan: &RecoveryPlan) -> std::io::Result<()> {
     let stored = Metadata::read_only(Path::new(HERE)).map_err(std::io::Error::other)?;
     let Some((stored, from)) = stored.zip(plan.from).filter(|_| !plan.is_unfinished) else { return Ok(()) };
@@ -231,8 +231,8 @@ fn note_recovery(plan: &RecoveryPlan) -> std::io::Result<()> {
     record_file::save(&record, Path::new(HERE))
 }
 
-/// Lets an old cluster's member serve again after a recovery has stopped it. A member stops serving when it learns that
-/// `aspen-node recover` has turned another member into a new cluster. This records in `dir` that the operator keeps the old
+/// Lets a member serve again after it has stopped because of a recovery. A member stops serving when it learns that `aspen-node
+/// recover` has turned another member into a new cluster. This function records in `dir` that the operator wants to keep the old
 /// cluster instead.
 ///
 /// # Errors
@@ -257,8 +257,8 @@ pub fn resume(dir: &Path) -> Result<Outcome, OfflineError> {
     Ok(Outcome { text, is_healthy: true })
 }
 
-/// Returns how an empty node joins this node's cluster: through a list of members in the settings, or with a join ticket. The
-/// data directory must be the working directory.
+/// Returns how a node with an empty data directory would join this node's cluster: through a list of members in the settings, or
+/// with a join ticket. This node's data directory must be the working directory.
 fn joins_by() -> JoinsBy {
     let has_list = match record_file::load(Path::new(HERE)) {
         Ok(record) if record != Record::default() => record.has_list,

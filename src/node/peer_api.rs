@@ -1,5 +1,5 @@
-//! Connects the HTTP API to the peer transport, so that it can create and parse tickets, and list, add and remove peers. A
-//! ticket is a string that tells others how to reach a node or a cluster.
+//! Gives the HTTP API access to the transport between nodes. The API uses it to create and parse tickets, and to list, add and
+//! remove peers. A ticket is a string that tells others how to reach a node or a cluster.
 
 use aspen_api::{PeerError, PeerExchange};
 use aspen_model::json::{Connection, KnownPeer};

@@ -44,8 +44,8 @@ pub(crate) fn serve_peers(
     restart: &Restart,
 ) -> Result<Connections, NodeError> {
     match data_dir.write_endpoint_file(&NodeTicket(endpoint.own_peer()).to_string()) {
-        // Only warn if the disk is too full for the file with this node's ticket, so that the node still starts. A background
-        // task writes the file later.
+        // If the disk is too full for the `endpoint` file, which holds this node's ticket, log a warning and start anyway. A
+        // background task writes the file later.
         Err(full @ DataDirError::Full { .. }) => tracing::warn!("{full}"),
         written => written?,
     }

@@ -1,11 +1,11 @@
-//! Answers `aspen wait-ready` on a Unix socket in the unit's runtime directory.
+//! Answers `aspen wait-ready` on a Unix socket in the systemd unit's runtime directory.
 //!
-//! Unlike the client port, the socket needs no credentials, is open while the node looks for its cluster, and cannot
-//! belong to another node. Each connection gets one line: `ready`, or the reason why the node is not.
+//! Unlike the client port, the socket needs no credentials, is open while the node looks for its cluster, and cannot belong to
+//! another node. Each connection gets one line: `ready`, or the reason why the node is not ready.
 //!
 //! # Invariants
-//! Every local user may connect. So the node reads nothing from the socket, runs one check at a time, and sends no data
-//! of the store.
+//! Every local user may connect. So the node reads nothing from the socket, runs one check at a time, and sends no stored keys
+//! or values.
 
 use std::fs::{self, Permissions};
 use std::io;

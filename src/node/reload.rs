@@ -1,5 +1,7 @@
-//! Reloads the settings on SIGHUP: tokens, clients, certificates, the log filter, the leader priority, and what the node
-//! declares to its cluster, such as the list of members.
+//! Reloads the settings on SIGHUP. A reload applies:
+//! - Tokens, clients and certificates.
+//! - The log filter and the leader priority.
+//! - The settings that the node reports to its cluster, such as the list of members.
 //!
 //! All other settings take effect at the next start, and the log names those that have changed. If the new settings are refused,
 //! nothing changes, and the node reports the refusal until a reload succeeds. A reload also checks the files that only the next
@@ -62,7 +64,7 @@ impl SettingsSource {
     }
 
     /// Reads the settings and checks the files that they name, on a blocking thread. Returns the settings, and the tokens,
-    /// clients and users that they allow.
+    /// clients and users that the settings allow to access the node.
     async fn read(&self) -> Result<(Loaded, Configured), anyhow::Error> {
         let load = self.load.clone();
         let read = move || -> Result<_, anyhow::Error> {
@@ -161,8 +163,11 @@ impl Reload {
         }
     }
 
-    /// Reloads the TLS files, and reads the input for [`Self::put_in_force`]. Returns the allowed tokens, clients and users, the
-    /// membership settings, whether there is a new join ticket, and all settings.
+    /// Reloads the TLS files, and reads the input for [`Self::put_in_force`]. Returns, in this order:
+    /// - The tokens, clients and users that may access the node.
+    /// - The membership settings.
+    /// - Whether there is a new join ticket.
+    /// - All settings.
     async fn read(&self) -> Result<(Configured, MemberSettings, bool, Loaded), anyhow::Error> {
         let (loaded, access) = self.source.read().await?;
         let reload = self.clone();

@@ -1,8 +1,8 @@
 //! The node's supervision tree: one root actor, with a child actor for each task.
 //!
-//! A task, such as the Raft actor, the transport's accept loop, the HTTP server or housekeeping, runs for as long as the node
-//! does. If a restartable task fails, it is restarted after a pause. If a task fails too often or cannot be restarted, the node
-//! exits with the reason, instead of holding its ports and answering nothing.
+//! A task runs for as long as the node does. Examples are the Raft actor, the transport's accept loop, the HTTP server and
+//! housekeeping. If a restartable task fails, it is restarted after a pause. If a task fails too often or cannot be restarted,
+//! the node exits with the reason, instead of holding its ports and answering nothing.
 //!
 //! # Invariants
 //!
@@ -157,7 +157,7 @@ impl Supervision {
     }
 }
 
-/// The root actor.
+/// The root actor of the supervision tree. It starts the node's tasks, and restarts a failed one or stops the node.
 struct Supervisor;
 
 struct Tree {

@@ -44,7 +44,7 @@ impl Tasks<'_> {
     }
 
     /// Starts the task that serves the client port. If `metrics` is given, a second task serves health probes and metrics on
-    /// that port. `drained` is cancelled after the last reply to a client.
+    /// that listener. During shutdown, `drained` is cancelled once the last reply to a client has been sent.
     pub fn http(&self, port: ClientPort, metrics: Option<TcpListener>, api: Api, drained: CancellationToken) {
         if let Some(listener) = metrics {
             self.vital("metrics-port", aspen_api::serve_metrics(listener, api.clone()).map(|_| Ok(())));
@@ -88,8 +88,8 @@ impl Tasks<'_> {
         self.housekeeping(name, Arc::new(move || run(handle.clone()).boxed()));
     }
 
-    /// Runs a task that is not restarted when it returns. Such a task returns either because its work is done, or because Raft
-    /// has stopped, which the Raft actor reports.
+    /// Runs a task that is restarted only if it panics, not when it returns. Such a task returns either because its work is
+    /// done, or because Raft has stopped, which the Raft actor reports.
     pub fn once<H, R>(&self, name: &'static str, handle: &H, run: impl Fn(H) -> R + Send + Sync + 'static)
     where
         H: Clone + Send + Sync + 'static,

@@ -1,5 +1,5 @@
-//! Decides whether a node bootstraps a single-node cluster automatically. If such a node's cluster later gains members, the node
-//! logs a warning: if it lost its data directory, it would bootstrap a second cluster.
+//! Decides whether a node bootstraps a single-node cluster automatically. Also warns once such a cluster has more members,
+//! because the node would then bootstrap a second cluster if it lost its data directory.
 
 use crate::config::Config;
 use crate::startup::raft::StartedRaft;

@@ -47,8 +47,8 @@ impl<'de> Deserialize<'de> for ClientSetting {
                 Self { public_key, name: public_key.short(), rights: RightsForm::default() }
             }
             TextOr::Table(Table { name, public_key, roles, prefixes, ranges, read_only }) => {
-                // Refuse a table without permissions. Empty permissions grant all keys, so removing a client's last prefix would
-                // otherwise give it full access.
+                // Refuse a table that has no roles, prefixes or ranges, because such a client would get access to all keys.
+                // Otherwise, removing a client's last prefix would give it full access.
                 if roles.is_empty() && prefixes.is_empty() && ranges.is_empty() {
                     let reason = format!(
                         "client '{name}' has no roles, prefixes or ranges; prefixes = [\"\"] grants all keys"

@@ -26,8 +26,8 @@ impl TryFrom<String> for ExtraAddr {
     }
 }
 
-/// The file mode of a Unix socket. It must let the owner connect, because a node detects a stale socket file by trying to
-/// connect to it.
+/// The file mode of the node's Unix socket. The mode must let the owner read and write, because a node detects a stale socket
+/// file by trying to connect to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct SocketMode(u32);

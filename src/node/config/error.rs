@@ -122,7 +122,7 @@ pub enum ConfigError {
     #[error("cluster_secret_file cannot be used: {0}")]
     ClusterSecret(#[source] SecretFileError),
     /// The cluster secret is too short to resist guessing, or contains whitespace or non-ASCII characters. Those characters are
-    /// refused because editors may save them differently.
+    /// refused because different editors may save them as different bytes.
     #[error(
         "the cluster secret in cluster_secret_file {} must be one line of {min_bytes} or more random ASCII characters without spaces. Generate one with `head -c 32 /dev/urandom | base64`, and copy it to all nodes",
         path.display()

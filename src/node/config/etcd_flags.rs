@@ -7,7 +7,7 @@ use clap::Args;
 use super::Config;
 use super::listen_urls::ListenUrls;
 
-/// The equivalent of etcd's "never compact": the highest value that `kv.history_revisions` allows.
+/// The value of `kv.history_revisions` that stands for etcd's "never compact". It is the highest value that the setting allows.
 const ALL_REVISIONS: &str = "1000000000";
 
 /// The flags. `--data-dir`, `--advertise-client-urls`, `--max-txn-ops` and `--max-request-bytes` are Aspen's own too.

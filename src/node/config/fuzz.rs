@@ -6,7 +6,8 @@ use super::{Config, ConfigError, Flags, Loaded, Sources, layers};
 
 /// Fuzzes configuration loading with `input` as the file's content. Returns whether the file was accepted.
 ///
-/// Loading must either succeed or return an error message. Accepted settings must print as a file that loads to the same settings.
+/// Loading must either succeed or return an error message. If it succeeds, the settings are printed as TOML and loaded again,
+/// and the result must be the same.
 pub(crate) fn config_file(input: &[u8]) -> bool {
     let Ok(text) = aspen_client::text::decode(input) else { return false };
     let loaded = match load(&text) {

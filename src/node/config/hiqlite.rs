@@ -52,10 +52,10 @@ pub enum HiqliteMode {
 pub enum HiqliteTls {
     /// Connections do not use TLS.
     Off,
-    /// With certificates that are not verified. This protects against eavesdropping, but not against an
-    /// active attacker.
+    /// Connections use TLS, but certificates are not verified. This protects against eavesdropping, but not against an active
+    /// attacker.
     SelfSigned,
-    /// With certificates of a CA that the system trusts. Only the mode `remote` supports it.
+    /// Connections use TLS, and certificates must come from a CA that the system trusts. Only the mode `remote` supports this.
     Verified,
 }
 
@@ -70,9 +70,10 @@ impl Config {
         self.read_hiqlite_secret("hiqlite.secret_api_file", file, SECRET_API_CREDENTIAL)
     }
 
-    /// Reads the secret by which nodes authenticate each other.
+    /// Reads the secret with which Hiqlite nodes authenticate each other, from the configured file or a systemd credential.
     ///
     /// # Errors
+    ///
     /// If the secret is missing, unreadable or invalid.
     pub fn read_hiqlite_secret_raft(&self) -> Result<Secret, ConfigError> {
         let file = &self.hiqlite.secret_raft_file;

@@ -12,8 +12,8 @@ use super::{Bootstrap, Config, ControlBackend, Loaded, Paths, Storage};
 /// The name of the systemd credential that holds the cluster secret. It must stay stable.
 const CLUSTER_SECRET_CREDENTIAL: &str = "cluster-secret";
 
-/// The minimum length of a cluster secret: enough for 128 random bits in hexadecimal. The secret must resist offline guessing,
-/// which is open to anyone who answers a node's connection to one of the hosts in `initial_cluster`.
+/// The minimum length of a cluster secret: enough for 128 random bits in hexadecimal. The secret must resist offline guessing.
+/// Anyone who answers when a node connects to a host in `initial_cluster` can attempt that attack.
 const CLUSTER_SECRET_MIN_BYTES: usize = 32;
 
 impl Config {

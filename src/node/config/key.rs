@@ -32,7 +32,7 @@ pub struct Key {
     pub reloadable: bool,
 }
 
-/// A flag that sets a key.
+/// A command-line flag that sets one of the node's settings.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Flag {
     /// The flag's syntax: `--name VALUE`, `--name VALUE,...` for comma-separated items, or just `--name` for a flag that sets `true`.
@@ -41,7 +41,7 @@ pub(super) struct Flag {
     pub help: &'static str,
 }
 
-/// The type of a key's value.
+/// The type of a setting's value.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Text,
@@ -56,7 +56,7 @@ pub(super) enum Kind {
 /// A setting's default, which applies if no flag, file or environment variable sets it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Default {
-    /// The key has no default. `example` is a sample value, written in TOML.
+    /// The setting has no default. `example` is a sample value, written in TOML.
     Unset {
         example: &'static str,
     },
@@ -90,7 +90,7 @@ impl Key {
         Self { reloadable: true, ..self }
     }
 
-    /// The name of the environment variable that sets the key.
+    /// Returns the name of this setting's environment variable, such as `ASPEN_DATA_DIR`.
     pub fn variable(&self) -> String {
         format!("ASPEN_{}", self.name.replace('.', "__").to_uppercase())
     }
@@ -113,7 +113,8 @@ impl Key {
         format!("{allowed}, as a number or with a unit (ms, s, m, h or d), such as \"2s\"")
     }
 
-    /// Returns the unit of this key's value if it is a duration. The unit is taken from the suffix of the key's name.
+    /// Returns the time unit of this setting, taken from the suffix `_ms` or `_s` of its name. Returns `None` if the setting is
+    /// not a duration.
     pub(super) fn time_unit(&self) -> Option<Duration> {
         match self.name.rsplit('_').next()? {
             "ms" => Some(Duration::from_millis(1)),
@@ -122,7 +123,8 @@ impl Key {
         }
     }
 
-    /// Converts a duration such as `1h30m` to a number in the key's unit. Returns `None` if the result would have to be rounded.
+    /// Converts a duration such as `1h30m` to a number in this setting's time unit. Returns `None` if the setting or the text is
+    /// not a duration, or if the result would have to be rounded.
     pub(super) fn parse_duration(&self, text: &str) -> Option<u64> {
         let unit = self.time_unit()?.as_nanos();
         // Require a unit in the text, because `duration::parse` reads a bare number as seconds, whatever the key's unit is.
@@ -147,8 +149,8 @@ impl Key {
         text.replace("{min}", &self.show(*range.start())).replace("{max}", &self.show(*range.end()))
     }
 
-    /// Formats `number` for documentation, as in `1024 (1 KiB)`. The part in parentheses is added only if the number is an exact
-    /// multiple of a larger unit. The suffix of the key's name gives the number's own unit.
+    /// Formats a value of this setting for documentation, as in `1024 (1 KiB)`. The suffix of the setting's name gives the unit
+    /// of `number`. The part in parentheses is added only if `number` is an exact multiple of a larger unit.
     fn show(&self, number: u64) -> String {
         let units: &[(u64, &str)] = match self.name.rsplit('_').next() {
             Some("bytes") => &[(TIB, "TiB"), (GIB, "GiB"), (MIB, "MiB"), (KIB, "KiB")],

@@ -15,8 +15,8 @@ use aspen_store::CHECKPOINT_INTERVAL_MS;
 use super::key::{DAY_S, Default, GIB, KIB, Key, Kind, MIB, TIB};
 use crate::logging;
 
-/// The default pause between two scrubs, which check the data on disk for corruption. It can be long, because corruption is
-/// rare, and a restart checks everything as well.
+/// The default pause between two scrubs, which check the data on disk for corruption. The pause can be long, because corruption
+/// is rare, and a node also checks all its data when it restarts.
 const SCRUB_INTERVAL_S: u64 = 6 * 60 * 60;
 
 /// The highest election timeout that can be configured. It is limited because a cluster whose leader fails has no leader until
@@ -27,8 +27,8 @@ const ELECTION_MAX_TIMEOUT_MS: u64 = 60_000;
 /// such as `raft`.
 #[rustfmt::skip]
 pub const KEYS: &[Key] = &[
-    // The maximum is far below `u64::MAX` so that the cluster never runs out of IDs: each ID that it assigns is higher than
-    // every ID it has seen.
+    // The maximum is far below `u64::MAX`, so that the cluster never runs out of node IDs. Each ID that the cluster assigns must
+    // be higher than every ID that it has seen.
     Key::new("node_id", Kind::Number(1..=u32::MAX as u64), Default::Unset { example: "1" })
         .allows("a whole number from {min} to {max}")
         .description("The ID of this node in its cluster. An ID that the cluster assigns, when the node joins \
@@ -272,8 +272,8 @@ pub const KEYS: &[Key] = &[
         .flag("--healing on|off", "Whether a wiped, corrupt or rolled-back node returns by itself [default: \
             {default}]")
         .reloadable(),
-    // The maximum keeps the longest backoff within an hour. The backoff doubles each time that a machine rejoins automatically
-    // again, but only the rejoins of the last hour are counted.
+    // The backoff doubles with each further automatic rejoin of a machine, but only the rejoins of the last hour are counted. So
+    // the maximum is chosen to keep even the longest backoff below an hour.
     Key::new("healing_backoff_s", Kind::Number(0..=200), Default::Number(30))
         .allows("{min} to {max} seconds")
         .description("The pause before a machine replaces itself for the fourth time within an hour. It \
@@ -413,7 +413,7 @@ pub const KEYS: &[Key] = &[
         .allows("{min} to {max} seconds")
         .description("The time for which automatic compaction keeps all history, unless a disk is short of \
             space or `kv.history_revisions` is set."),
-    // The maximum is generous, because a restore's uploaded data may sit uncommitted until a planned switchover.
+    // The maximum is generous, because an operator may upload a restore's data early, and commit it only at a planned switchover.
     Key::new("kv.restore_idle_timeout_s", Kind::Number(1..=30 * DAY_S),
             Default::Number(RESTORE_IDLE_TIMEOUT_S))
         .allows("{min} to {max} seconds")

@@ -164,7 +164,8 @@ fn nearest_variable(variable: &str) -> Option<String> {
     schema::nearest(&own(variable), &known).map(|name| format!("{PREFIX}{name}"))
 }
 
-/// Converts text to a value of the key's type. Text that does not parse stays text, and is refused later.
+/// Converts the text of a flag or an environment variable to the type of the setting `key`. Text that does not parse is returned
+/// as a string, so that validation refuses it later.
 fn typed(key: &Key, text: &str) -> Value {
     match key.kind {
         Kind::Text => Value::from(text),
@@ -267,8 +268,8 @@ fn refuse_unknown(path: &Path, values: &Dict) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// Returns the error for a key `name` that was written under the TOML heading `table`, but belongs in another table or at the
-/// top level. Returns `None` if `name` is not recognized there either.
+/// Returns an error that says where the setting `name` belongs, if it was written under the wrong TOML heading `table`. It may
+/// belong in another table or at the top level. Returns `None` if no such place is known for `name`.
 pub(super) fn misplaced(path: &Path, table: &str, name: &str) -> Option<ConfigError> {
     outside_its_table(path, name).or_else(|| {
         let is_general = schema::find(name).is_some() || schema::is_table(name);

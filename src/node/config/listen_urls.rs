@@ -40,8 +40,8 @@ impl ListenUrls {
         Ok(urls)
     }
 
-    /// Parses `--listen-metrics-urls`, which must come down to a single plain HTTP address. Several addresses are refused; they
-    /// are not merged into one wildcard address.
+    /// Parses `--listen-metrics-urls`, which must give exactly one plain HTTP address. An address that a wildcard address in the
+    /// list covers is not counted. Several distinct addresses are refused; they are not merged into one wildcard address.
     pub(crate) fn parse_metrics(list: &str) -> Result<SocketAddr, &'static str> {
         let Self { tcp, socket } = Self::parse(list)?;
         match (&tcp[..], socket) {

@@ -19,8 +19,11 @@ use super::text_or::TextOr;
 pub enum PeerSetting {
     /// A peer given as a ticket: a string that encodes its ID, key and addresses. `Sources::validate_peer` has checked the string.
     Ticket(String),
-    /// A peer given as a TOML table. The fields are: the peer's ID, key and IP addresses; its host names; and its optional
-    /// machine name.
+    /// A peer given as a TOML table. The fields are, in order:
+    ///
+    /// - The peer's ID, public key and IP addresses.
+    /// - Its host names.
+    /// - Its machine name, if the table sets one.
     Node(Peer, Vec<HostName>, Option<String>),
 }
 

@@ -61,8 +61,8 @@ fn shown(key: &Key, value: &Value) -> Value {
         {
             printable::address_without_password(text).into()
         }
-        // Mask passwords in `hiqlite.nodes` too: the list is not validated if another backend is in use, so it may contain some.
-        // Join the items first, because an environment variable is split at every comma, even one inside a password.
+        // Mask passwords in `hiqlite.nodes` too. The list is validated only if Hiqlite is in use, so it may contain passwords.
+        // Join the items first, because a list from an environment variable is split at every comma, even inside a password.
         Value::Array(_, items) if key.name == "hiqlite.nodes" => {
             let list = items.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(",");
             let hidden = printable::address_without_password(&list);
@@ -76,8 +76,8 @@ fn shown(key: &Key, value: &Value) -> Value {
     }
 }
 
-/// Removes passwords from an error message. `text` is the message, which says why `value` is invalid and may quote the passwords
-/// in `value`.
+/// Returns the error message `text` without the passwords that occur in `value`. The message says why `value` is invalid, so it
+/// may quote them.
 pub(super) fn reason(text: String, value: &Value) -> String {
     match value {
         Value::String(_, given) => printable::without_passwords_of(&text, given),

@@ -64,8 +64,8 @@ fn join() -> Arg {
     )
 }
 
-/// Refuses a blank value for `--join`, which is what `$(aspen ticket new)` expands to if that command fails. If it were
-/// accepted, the node would have no join ticket and would bootstrap a cluster of its own.
+/// Refuses a blank value for `--join`. `--join "$(aspen ticket new)"` passes a blank value if that command fails. The node would
+/// then have no join ticket, and would bootstrap a cluster of its own.
 fn not_blank(ticket: &str) -> Result<String, &'static str> {
     if ticket.trim().is_empty() {
         return Err(

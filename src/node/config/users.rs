@@ -47,7 +47,8 @@ impl RoleSetting {
 
 impl Config {
     /// Returns the configured users and roles, and reads each user's password file. A user whose password file is missing or
-    /// empty is skipped. That is not an error, because the cluster may need this node to start and vote. This function blocks.
+    /// empty is skipped. That does not stop the node from starting, because the cluster may need the node's vote. This function
+    /// blocks.
     pub(crate) fn read_users(&self) -> Result<Declared, ConfigError> {
         let mut declared = Declared { enables_auth: self.auth_enabled, ..Declared::default() };
         for (name, RoleSetting { read, write, read_write }) in &self.roles {
@@ -76,8 +77,8 @@ impl Config {
         Some(path.to_str().and_then(|name| self.credential(name)).unwrap_or_else(|| path.clone()))
     }
 
-    /// Reads a user's password. Returns `None` if the file is missing or empty. An empty file counts as missing, because a
-    /// systemd unit may get one in place of a missing credential.
+    /// Reads a user's password from the file at `path`. Returns `None` if the file is missing or empty. An empty file counts as
+    /// missing, because a systemd unit may get an empty file in place of a missing credential.
     fn read_password(&self, user: &str, path: &Path) -> Result<Option<Password>, ConfigError> {
         let user = user.to_owned();
         match secret_file::read(path, self.credentials_dir.as_deref()) {

@@ -1,5 +1,5 @@
-//! The network calls with which the entry driver finds and joins this node's cluster. They are used both before and after this
-//! node's Raft has started.
+//! The network calls with which this node finds and joins its cluster. The driver of the entry state machine makes them, both
+//! before and after this node's Raft has started.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,9 +26,9 @@ use super::{Driver, Node, blocking, lock, poll};
 use crate::declaration::InitialCluster;
 use crate::error::NodeError;
 
-/// The minimum duration of a running node's probe (its search for cluster members) if the probe finds no leader. The wait uses
-/// `idle_pause`, so it gets longer while the node is busy. An idle node is not slowed down, because it already pauses longer
-/// than this between two requests for a new node ID.
+/// The minimum time that a running node spends on a probe (a search for cluster members) that finds no leader. The wait uses
+/// `idle_pause`, so it gets longer while the node is busy, which makes a busy node probe less often. An idle node is not slowed
+/// down, because it already pauses longer than this between two requests for a new node ID.
 const FUTILE_PROBE_PAUSE: Duration = Duration::from_millis(400);
 
 impl Driver<'_> {
@@ -49,8 +49,8 @@ impl Driver<'_> {
         let Node::Starting(node) = self.node else {
             return Ok(Event::Polled(self.standings(names).await?, BTreeSet::new()));
         };
-        // Call `incarnation` for its side effect: it creates the metadata, still without a node ID. That keeps a later start
-        // without `initial_cluster` from bootstrapping a single-node cluster.
+        // Call `incarnation` for its side effect: it creates the node's metadata, still without a node ID. If the node is later
+        // started without `initial_cluster`, that metadata keeps it from bootstrapping a single-node cluster.
         node.incarnation()?;
         Ok(Event::Polled(self.standings(names).await?, node.take_dialed()))
     }

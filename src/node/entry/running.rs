@@ -1,5 +1,5 @@
-//! Carries out the entry state machine's actions while the node's Raft is running. These actions keep this machine a member of
-//! its cluster.
+//! Carries out actions for the state machine that keeps this machine a member of its cluster (`aspen_membership::entry`). This
+//! module covers the time while the node's Raft is running.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -25,15 +25,15 @@ use crate::declaration::MemberSettings;
 use crate::error::NodeError;
 use crate::restart::Restart;
 
-/// The handles that the entry driver needs to act on a node whose Raft is running.
+/// The handles to a node whose Raft is running. They are used to carry out the actions that keep the node a member of its cluster.
 #[derive(Clone)]
 pub(crate) struct Running {
     pub dialer: Dialer,
     pub raft: RaftHandle,
     pub bootstrap: StaticBootstrap,
     pub tickets: NameTickets,
-    /// The status message that tells the operator what the node is waiting for. It is `None` if the node may bootstrap a cluster
-    /// by itself.
+    /// The status message that tells the operator what the node is waiting for before it has a cluster. It is `None` if the node
+    /// may bootstrap a cluster by itself.
     pub progress: Option<BootstrapStatus>,
 }
 
@@ -128,9 +128,9 @@ impl Running {
         Ok(())
     }
 
-    /// Returns the nodes that this node can ask to add it to the cluster: all nodes in the address book and in `of_ticket`.
-    /// `of_ticket` lists the join ticket's members, beginning with the one that answered most recently. They come first in the
-    /// result, in that order.
+    /// Returns the nodes that this node can ask to let it join: those in `of_ticket`, and all others in the address book.
+    /// `of_ticket` holds the members that the join ticket names, beginning with the one that answered most recently. Those
+    /// members come first in the result, in the same order.
     pub(super) fn known_members(&self, of_ticket: &[Peer]) -> Vec<Peer> {
         let mut members = self.dialer.book().all();
         let known: Vec<PublicKey> = members.iter().map(|peer| peer.info.public_key).collect();
@@ -205,8 +205,8 @@ impl Running {
         Ok(Answer::Admitted(secret))
     }
 
-    /// Publishes the recorded mapping from the host names in `initial_cluster` to members' keys. The mapping goes into this
-    /// node's reports to the leader, and into the transport's address book.
+    /// Publishes which member is at each host name in `initial_cluster`, as recorded in this node's metadata. The mapping from
+    /// host names to public keys goes into this node's reports to the leader, and into the transport's address book.
     fn publish_names(&self, settings: &MemberSettings) {
         settings.declare(&self.tickets.metadata, self.replica());
         self.resolve_names(settings);

@@ -1,5 +1,6 @@
-//! Carries out the entry state machine's actions before Raft starts. At that stage the data directory is locked but not yet
-//! opened, and other nodes are contacted through a temporary network endpoint without a node ID.
+//! Carries out actions for the state machine that gets this machine into its cluster (`aspen_membership::entry`). This module
+//! covers the time before Raft starts, when the data directory is locked but not yet opened. Other nodes are contacted through a
+//! temporary network endpoint that has no node ID.
 //!
 //! The endpoint is bound only when it is first needed, so a node that is already a member starts without binding it.
 
@@ -43,7 +44,7 @@ use crate::os::systemd;
 /// Capacity of the in-memory disk that holds the temporary endpoint's metadata.
 const METADATA_MAX_BYTES: u64 = 16 * 1024 * 1024;
 
-/// The state that the entry driver needs before Raft starts, to obtain a node ID or to repair the node's data.
+/// The data and resources with which a node obtains a node ID, or repairs its data, before Raft starts.
 pub(crate) struct Starting {
     settings: MemberSettings,
     key: PublicKey,
@@ -107,14 +108,14 @@ impl Starting {
         })
     }
 
-    /// Tries to make the node usable again after its previous run ended with `failure`, or after its key has changed. This
+    /// Tries to make the node usable again after its previous run ended with `failure`, or after its key pair has changed. This
     /// either repairs the data, or asks the cluster for a new node ID. Returns a description of the corruption that was
     /// repaired, if any.
     ///
     /// # Errors
     ///
-    /// `NodeError::TaskFailed` with the text of `failure`, if the node cannot be healed. [`NodeError::Restart`] once the machine
-    /// has a new ID.
+    /// - `NodeError::TaskFailed` with the text of `failure`, if the node cannot be made usable.
+    /// - [`NodeError::Restart`] if the machine has obtained a new ID, and the process must restart to use it.
     pub async fn heal(mut self: Box<Self>, failure: Option<String>) -> Result<Option<String>, NodeError> {
         self.failure.clone_from(&failure);
         let directory = Metadata::read_only(self.dir()).ok().flatten().as_ref().map(facts::directory);
@@ -231,8 +232,8 @@ impl Starting {
     pub(super) fn show(&self, state: State, message: &str) {
         self.status.set_message(&state.label(message));
         match state {
-            // While the node is redeeming a join ticket, only update systemd's status text, without reporting readiness. This
-            // step has a timeout, so `systemctl start` can wait for its outcome.
+            // While the node is joining with a ticket, update only systemd's status text, and do not report the node as ready.
+            // The join has a timeout, so `systemctl start` can wait for its outcome.
             State::Redeeming => systemd::show(&self.status.message()),
             _ => {
                 self.waiting.get_or_init(|| spawn(systemd::keep_waiting(self.status.clone())));
@@ -260,11 +261,11 @@ impl Starting {
         }
     }
 
-    /// Starts this node's relay server early, if one is configured and not yet running. The other members may need the relay to
-    /// form a quorum.
+    /// Starts this node's relay server before Raft starts, if a relay server is configured and not yet running. The other
+    /// members may need it to reach each other and form a quorum.
     ///
-    /// The relay never has to release its port for the regular startup. A node that has applied for a new ID restarts before it
-    /// runs Raft, so this process never binds the port a second time.
+    /// The server does not have to free its port for the relay server of the regular startup. It runs only while the node
+    /// applies for a new node ID, and the process then restarts before it runs Raft.
     pub(super) fn serve_relay(&self, endpoint: &Arc<NodeEndpoint>) -> Result<(), NodeError> {
         if self.relay.get().is_none()
             && let Some(listener) = listen_for_relay(&self.settings.config)?
@@ -275,9 +276,9 @@ impl Starting {
         Ok(())
     }
 
-    /// Sets how this node answers other nodes that call it by host name to ask whether it belongs to a cluster. With `None`,
-    /// such calls are rejected. A new `Some` is ignored while an answer is already set, so pass `None` first to replace an
-    /// answer.
+    /// Sets the `affiliation` (whether this node belongs to a cluster) with which this node answers calls to its host name. With
+    /// `None`, such calls are rejected. A new `Some` is ignored while an answer is already set, so pass `None` first to replace
+    /// an answer.
     pub(super) fn answer_with(&self, affiliation: Option<Affiliation>) {
         if affiliation.is_some() == self.servers.borrow().is_some() {
             return;

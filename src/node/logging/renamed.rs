@@ -242,8 +242,8 @@ fn translate_by(modules: Modules<'_>, moved: Modules<'_>, filter: &str) -> Strin
     for target in &targets {
         let names = Vec::from_iter(names_of(moved, target).iter().flat_map(|name| names_of(modules, name)));
         let winner = closest(&by_target, &names);
-        // A directive that was already added for a parent module would apply to this target too, so this target then needs a
-        // directive of its own.
+        // Check whether a directive was already added for a parent module. That directive would apply to this target too, so the
+        // target then needs one of its own.
         let is_shadowed = added.iter().any(|parent| target.starts_with(parent));
         if is_shadowed || winner.is_some_and(|winner| !target.starts_with(winner.target)) {
             translated += &format!(",{target}{}", winner.map_or("=off", |winner| &winner.rest));

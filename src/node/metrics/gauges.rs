@@ -1,4 +1,4 @@
-//! The gauges that show the state of Raft and of the store.
+//! Updates the Prometheus gauges for the state of Raft and the store, the last backup, and the results of `aspen doctor`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,8 +17,8 @@ pub(crate) const PUBLISH_INTERVAL_MS: u64 = 2_000;
 /// The pause between two runs of the checks of `aspen doctor`, whose results are published as gauges.
 const DIAGNOSIS_INTERVAL_MS: u64 = 10_000;
 
-/// The maximum age of a cached member status report that the periodic `aspen doctor` checks reuse. Other tasks fetch the same
-/// reports, so a recent one need not be fetched again.
+/// The periodic `aspen doctor` checks reuse a member's cached status report if it is at most this old. Other tasks fetch the
+/// same reports, so a recent one need not be fetched again.
 const REPORT_MAX_AGE_MS: u64 = 500;
 
 /// The `aspen doctor` finding codes for which there are Prometheus alerts. Their `aspen_cluster_findings` series are created at

@@ -1,4 +1,4 @@
-//! Makes root switch to the user who owns a stopped node's data directory, before working in that directory.
+//! If an offline command runs as root, switches the process to the user who owns the node's data directory.
 //!
 //! This prevents link attacks when root runs `verify`, `repair` or `recover`. An attacker who controls the node can leave
 //! symbolic or hard links in the directory, and swap them at any moment. Root would then read, truncate or change the owner of
@@ -19,8 +19,8 @@ use crate::data_dir::{DataDirError, find};
 ///
 /// # Errors
 ///
-/// [`DataDirError`], if there is no such directory, or the process cannot switch to its owner. Root also refuses a directory
-/// that it owns but that other users can write to.
+/// [`DataDirError`], if there is no such directory, or the process cannot switch to its owner. If the process runs as root, it
+/// also fails for a root-owned directory that other users can write to.
 pub(crate) fn enter(path: &Path) -> Result<File, DataDirError> {
     let dir = find(path)?;
     let failed = |source: io::Error| DataDirError::of(path, source);

@@ -8,9 +8,9 @@
 #[cfg(target_env = "gnu")]
 const MEMORY_ARENAS_MAX_COUNT: i32 = 4;
 
-/// If the process's memory limit is below this, glibc's allocator gets only one heap. Database defragmentation fills the store's
-/// caches, and each heap can then retain as much memory as two caches take. With four heaps, that would use up nearly the entire
-/// limit for which the caches were sized.
+/// If the process's memory limit is below this, glibc's allocator gets only one heap. After a database defragmentation has
+/// filled the store's caches, each heap can retain twice the memory of a cache. Four such heaps would use up nearly all of a
+/// smaller limit.
 #[cfg(target_env = "gnu")]
 const SEVERAL_ARENAS_MIN_BYTES: u64 = 2 * aspen_store::memory::AMPLE_BYTES;
 
@@ -21,8 +21,8 @@ const SEVERAL_ARENAS_MIN_BYTES: u64 = 2 * aspen_store::memory::AMPLE_BYTES;
 #[cfg(target_env = "gnu")]
 const MAPPED_MIN_BYTES: i32 = 8 * 1024 * 1024;
 
-/// glibc's mmap threshold if memory is scarce: a block of at least this size goes back to the kernel when it is freed. It is
-/// low, because even the holes that large requests leave in the heap matter then.
+/// glibc's mmap threshold if memory is scarce: a block of at least this size goes back to the kernel when it is freed. It is low
+/// because a node with little memory cannot afford the holes that freed request buffers would leave in the heap.
 #[cfg(target_env = "gnu")]
 const SCARCE_MAPPED_MIN_BYTES: i32 = 256 * 1024;
 
@@ -51,8 +51,8 @@ fn settings(limit_bytes: u64) -> Vec<(i32, i32)> {
 
 #[cfg(target_env = "gnu")]
 fn set(parameter: i32, value: i32) {
-    // SAFETY: mallopt takes two numbers by value and touches no memory of ours. It must not run beside
-    // an allocation of another thread, and there is no other thread yet.
+    // SAFETY: mallopt takes two numbers by value and touches no memory of ours. It must not run while another thread allocates,
+    // and there is no other thread yet.
     #[expect(unsafe_code, reason = "the C library offers nothing else to a program that runs already")]
     let taken = unsafe { libc::mallopt(parameter, value) };
     if taken == 0 {

@@ -68,8 +68,10 @@ impl Signals {
         handled().thread_unblock().expect("the signals are valid");
     }
 
-    /// Spawns a task that handles signals for as long as the current runtime lives. SIGHUP notifies `reload`, and SIGINT or
-    /// SIGTERM cancels `stop`. If `stop.now` is already cancelled, SIGINT or SIGTERM exits the process immediately.
+    /// Spawns a task that handles signals for as long as the current runtime lives:
+    /// - SIGHUP notifies `reload`.
+    /// - Under systemd, a first SIGINT requests a restart, and cancels only `stop.asked`.
+    /// - Otherwise SIGINT or SIGTERM cancels `stop.now`. If that is already cancelled, the process exits immediately.
     ///
     /// # Errors
     ///

@@ -1,4 +1,4 @@
-//! The free space and the kind of the file system of the data directory, as the kernel reports them.
+//! Asks the kernel for the free space and the type of the data directory's file system.
 
 use std::io;
 use std::path::Path;
@@ -15,7 +15,7 @@ pub(crate) fn probe(dir: &Path) -> Probe {
 
 /// The type of a directory's file system, such as tmpfs, if that file system keeps its files only in memory. Otherwise `None`.
 pub(crate) fn volatile_kind(dir: &Path) -> Option<&'static str> {
-    // The magic numbers of statfs(2). The width and the sign of the field depend on the platform.
+    // Compare `f_type` with the magic numbers from statfs(2). Its width and sign depend on the platform, so use only its low 32 bits.
     match i128::from(rustix::fs::statfs(dir).ok()?.f_type) & 0xffff_ffff {
         0x0102_1994 => Some("tmpfs"),
         0x8584_58f6 => Some("ramfs"),

@@ -62,8 +62,9 @@ pub fn ready(status: &ClusterStatus) {
     notify(&[NotifyState::Ready, NotifyState::Status(&status_line(status))]);
 }
 
-/// Keeps notifying systemd that the node is ready and alive while the node still waits for its cluster to form. Runs until the
-/// future is dropped. Without this, `systemctl start` on the first machine would block until the last machine is installed.
+/// Keeps telling systemd that the node is ready and alive, although the node is still waiting for its cluster to form. Runs
+/// until the future is dropped. Without this, `systemctl start` on the first machine would block until the last machine is
+/// installed.
 pub(crate) async fn keep_waiting(status: BootstrapStatus) {
     loop {
         let status_line = status.message();

@@ -13,7 +13,7 @@ use crate::config::{Config, Loaded, Origin};
 /// The startup banner that a node prints: its identity, its addresses, and `aspen` commands to try next.
 #[derive(Clone, Debug)]
 pub struct Banner {
-    /// The node's id, key and addresses.
+    /// The node's ID, public key and addresses.
     pub peer: Peer,
     /// The name of the node's machine. Members of a Hiqlite cluster have none.
     pub name: Option<String>,
@@ -89,8 +89,9 @@ impl fmt::Display for Banner {
 }
 
 impl Banner {
-    /// The login flags for the `aspen` commands that the banner suggests: those for the user root, or a placeholder name if root
-    /// has no password. Returns `None` if authentication is off, or if the node has a token, which needs no login.
+    /// Returns the login flags for the `aspen` commands that the banner suggests. They log in as root, or with a placeholder
+    /// name if the settings give root no password file. Returns `None` if authentication is off, or if the node has a token,
+    /// which needs no login.
     pub(crate) fn login_flags(config: &Config) -> Option<String> {
         if !config.auth_enabled || config.http_token_path().is_some() {
             return None;
@@ -111,8 +112,8 @@ impl Banner {
         Some(format!(" --ca-cert {}{client}", quoted_absolute(config.tls_cert.as_ref()?)))
     }
 
-    /// Returns the path of the node's settings file, if the node uses TLS and the `aspen` command can connect to it with that
-    /// file alone.
+    /// Returns the path of the node's settings file, if the node uses TLS and that file has all that the `aspen` command needs
+    /// to connect to the node.
     pub(crate) fn tls_settings(settings: &Loaded) -> Option<PathBuf> {
         let Origin::File(file) = settings.origin("tls_cert") else { return None };
         let Config { tls_cert, client_ca, unix_socket, .. } = &settings.config;

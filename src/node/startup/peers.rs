@@ -1,4 +1,5 @@
-//! Uses the `peers` setting at startup to fill the address book, and to determine the node's ID and the cluster's initial members.
+//! Uses the `peers` setting at startup. It fills the address book (the known nodes with their public keys and addresses), and
+//! determines this node's ID and the cluster's initial members.
 
 use aspen_membership::known::{AppliedPeers, IgnoredPeer, KnownNodes, Origin, PeerList, Stored};
 use aspen_model::{Founders, NodeId, Peer, PublicKey};
@@ -8,8 +9,8 @@ use aspen_transport::network::address_book::AddressBook;
 use crate::config::{Bootstrap, Config};
 use crate::error::NodeError;
 
-/// Builds the address book from the configured peers and those stored by the last run. Also returns the
-/// configured entries that it ignores.
+/// Builds the address book, the table of known nodes, from the `peers` setting and from the peers that the last run stored. Also
+/// returns the entries of `peers` that were ignored.
 pub(crate) fn book(
     config: &Config,
     metadata: &Metadata,
@@ -30,7 +31,8 @@ pub(crate) fn book(
     Ok((book, ignored))
 }
 
-/// Puts the setting `peers` into the address book.
+/// Updates the address book, the table of known nodes, from the `peers` setting. The result lists the entries that were ignored,
+/// and the public keys that were replaced.
 pub(crate) fn apply_peers(
     config: &Config,
     book: &AddressBook,
@@ -76,8 +78,8 @@ pub(crate) fn check_id(config: &Config, stored: &Metadata) -> Result<(), NodeErr
     Err(MetadataError::OtherNode { stored: stored.node_id(), given }.into())
 }
 
-/// Returns the initial members with which this node bootstraps a cluster: those in `peers`, or those that it
-/// found by host name.
+/// Returns the initial members with which this node bootstraps a cluster: those in `peers`, or those that it found earlier by
+/// host name. Returns `None` if there are no such members.
 pub(super) fn founders(config: &Config, metadata: &Metadata) -> Result<Option<Founders>, NodeError> {
     if config.bootstrap != Bootstrap::Static || metadata.id_was_assigned() {
         return Ok(metadata.roster().founders());

@@ -33,7 +33,7 @@ use crate::error::NodeError;
 use crate::identity::Identity;
 use crate::medium::Medium;
 
-/// The resources that a node acquires before Raft or any task starts, such as its data directory and its endpoint.
+/// The resources that a node acquires before Raft or any task starts, such as its data directory and its network endpoint for peers.
 pub(crate) struct Resources {
     pub(crate) config: Config,
     pub(crate) data_dir: DataDir,
@@ -41,7 +41,8 @@ pub(crate) struct Resources {
     pub(crate) memory: MemorySizes,
     pub(crate) metadata: Metadata,
     pub(crate) endpoint: Arc<NodeEndpoint>,
-    /// The initial members, if the node bootstraps with others: those in `peers`, or those found by host name.
+    /// The initial members, if the node bootstraps its cluster together with other nodes. They come from `peers`, or were found
+    /// by host name.
     pub(crate) founders: Option<Founders>,
     /// Publishes the current membership settings, such as `peers` and `initial_cluster`. A reload replaces them.
     pub(crate) members: watch::Sender<MemberSettings>,
@@ -64,11 +65,11 @@ pub(crate) struct Listeners {
 }
 
 impl Resources {
-    /// Locks the data directory, loads the node's key and metadata, and opens the ports. `failure` is the error that ended the
-    /// previous run, if any.
+    /// Locks the data directory, loads the node's secret key and metadata, and opens the ports. `failure` is the error that
+    /// ended the previous run, if any.
     ///
-    /// Some steps may wait for the cluster. If `interrupted` completes during such a wait, this function returns the error that
-    /// it yields.
+    /// Some steps may wait for the cluster. If `interrupted` completes during such a wait, this function fails with the error
+    /// from `interrupted`.
     pub(crate) async fn prepare(
         mut config: Config,
         failure: Option<String>,
@@ -178,7 +179,8 @@ pub(crate) fn refuse_missing_metadata(medium: &Medium, dir: &Path) -> Result<(),
     Ok(())
 }
 
-/// Reads the tokens, clients and passwords that the settings name. It blocks.
+/// Reads the token and password files that the settings name. Returns the tokens, clients and users that may access the node.
+/// This function blocks.
 pub(crate) fn configured_access(config: &Config) -> Result<Configured, NodeError> {
     let file = config.read_http_token()?;
     let tokens: Result<Vec<_>, _> =
@@ -191,7 +193,7 @@ pub(crate) fn configured_access(config: &Config) -> Result<Configured, NodeError
     })
 }
 
-/// Reads the files for TLS, if the settings name any. It blocks.
+/// Loads the TLS certificate, key and client CA that the settings name. Returns `None` if TLS is not configured. This function blocks.
 pub(crate) fn load_tls(config: &Config) -> Result<Option<Tls>, NodeError> {
     let (Some(certificate), Some(key)) = (config.tls_cert.clone(), config.tls_key.clone()) else {
         return Ok(None);

@@ -1,5 +1,5 @@
-//! Background tasks that update the transport's peers when the membership changes, and that store the known peers and this
-//! node's ticket in the data directory.
+//! Background tasks that keep this node's list of peers up to date when the membership changes. They also store that list and
+//! this node's ticket in the data directory.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -17,7 +17,8 @@ use crate::startup::raft::StartedRaft;
 /// The pause before retrying to write the endpoint file, which holds this node's ticket, if the disk was full.
 const ENDPOINT_FILE_RETRY_MS: u64 = 1_000;
 
-/// Follows the membership: makes the transport admit the current members, and disconnects nodes that are no longer members.
+/// Watches the Raft membership in an endless loop. On each change, allows the current members to connect, and disconnects nodes
+/// that are no longer members.
 pub(super) async fn follow_membership(started: StartedRaft) -> Result<(), anyhow::Error> {
     let StartedRaft { raft, consensus, dialer, .. } = &started;
     let mut last = None;

@@ -1,4 +1,4 @@
-//! Makes the node exit if its data directory disappears, because the writes that it acknowledges would no longer be stored.
+//! Makes the node exit if its data directory disappears. Otherwise the node would acknowledge writes that are no longer stored.
 
 use std::time::Duration;
 

@@ -16,8 +16,8 @@ const SCRUB_FIRST_AFTER_S: u64 = 60;
 /// core. Scrubbing 1 GiB takes about four minutes.
 const SCRUB_MAX_BYTES_PER_SECOND: u64 = 4 * 1024 * 1024;
 
-/// The read rate limit of the first scrub after a start. It is higher than for later scrubs, because a large state has not been
-/// checked at startup. Scrubbing 1 GiB takes half a minute.
+/// The read rate limit of the first scrub after a start. It is higher than for later scrubs, because startup does not check a
+/// large state for corruption, so the first scrub should end soon. Scrubbing 1 GiB takes half a minute.
 const SCRUB_FIRST_MAX_BYTES_PER_SECOND: u64 = 32 * 1024 * 1024;
 
 const _: () = assert!(SCRUB_STEP_MAX_BYTES as u64 <= SCRUB_MAX_BYTES_PER_SECOND);
@@ -32,7 +32,7 @@ pub(super) async fn scrub(
     interval: Duration,
 ) -> Result<(), anyhow::Error> {
     let mut pause = interval.min(Duration::from_secs(SCRUB_FIRST_AFTER_S));
-    // Run the first scrub at a higher rate, because a large state was not checked at startup.
+    // Run the first scrub at a higher rate, because startup does not check a large state for corruption.
     let mut bytes_per_second = SCRUB_FIRST_MAX_BYTES_PER_SECOND;
     loop {
         tokio::time::sleep(pause).await;

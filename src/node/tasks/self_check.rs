@@ -25,7 +25,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The most expiring certificates that a node reports as findings, so that those of many clients do not bury the other findings.
 const CERTIFICATE_FINDINGS_MAX_COUNT: usize = 20;
 
-/// The periodic check for problems of this machine, with the things that it inspects.
+/// The periodic check for local problems, such as expiring certificates or a full disk. Its fields are what it inspects.
 #[derive(Clone)]
 pub(super) struct SelfCheck {
     pub node_id: NodeId,
@@ -151,9 +151,9 @@ fn kept_copies(node: &str, dir: &Path) -> Option<Finding> {
     Some(Finding::new(Severity::Note, "kept_copies", message, action))
 }
 
-/// Like `kept_copies`, reports old copies of data in the data directory, but advises freeing the `set-aside` directory right
-/// away. The usual advice is to delete the copies once the cluster is healthy, but a full disk keeps the cluster from becoming
-/// healthy.
+/// Like `kept_copies`, reports old copies of data in the data directory, but advises moving or deleting their `set-aside`
+/// subdirectory right away. The usual advice is to delete the copies once the cluster is healthy, but a full disk keeps the
+/// cluster from becoming healthy.
 fn kept_copies_on_full_disk(node: &str, dir: &Path) -> Option<Finding> {
     let finding = kept_copies(node, dir)?;
     Some(Finding { action: set_aside_advice(dir).unwrap_or(finding.action), ..finding })

@@ -111,8 +111,8 @@ pub(super) fn is_accepted(flag: &str) -> bool {
     Flags::command().get_arguments().any(|argument| argument.get_long() == Some(flag))
 }
 
-/// Returns an error message for each of etcd's flags in `arguments` that a node does not accept. The messages never include a
-/// flag's value.
+/// Returns an error message with advice for each unsupported etcd flag in `arguments`, and for each supported flag that has only
+/// one dash. The messages never include a flag's value.
 pub fn refusals(arguments: impl IntoIterator<Item = OsString>) -> Vec<String> {
     let refusal = |argument: OsString| {
         let argument = argument.into_string().ok()?;
