@@ -74,7 +74,8 @@ fn parse(value: &str) -> Option<Url> {
     (matches!(url.scheme(), "http" | "https") && !is_cut).then_some(url)
 }
 
-/// The value of `Proxy-Authorization` for the credentials in a URL.
+/// Builds the `Proxy-Authorization` header value (basic authentication) from the user and password in `url`. Returns `None` if
+/// the URL has no credentials.
 pub fn authorization(url: &Url) -> Option<HeaderValue> {
     let matcher = Matcher::builder().all(url.as_str()).build();
     matcher.intercept(&hyper::Uri::from_static("http://any.invalid"))?.basic_auth().cloned()
