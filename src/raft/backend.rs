@@ -1,4 +1,5 @@
-//! The traits that a backend implements and that the client API calls.
+//! The traits through which the client API calls the storage backend (Aspen's Raft, or Hiqlite): for keys, for cluster
+//! membership, and for operating nodes.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -21,7 +22,7 @@ pub trait ClusterController: Send + Sync + 'static {
     /// Bootstraps a new cluster with this node as its only member. Other nodes join it later as learners.
     async fn init(&self) -> Result<ClusterStatus, ClusterError>;
 
-    /// Adds a node without a vote and waits until it has caught up.
+    /// Adds a node as a learner (a member that does not vote), and waits until it has caught up.
     async fn add_learner(&self, peer: Peer) -> Result<MembershipChanged, ClusterError>;
 
     /// Registers a join ticket by the `hash` of its secret. Up to `uses` nodes may join with it within `ttl_ms`. Returns the
@@ -52,7 +53,8 @@ pub trait ClusterController: Send + Sync + 'static {
     /// Returns the cluster's status from this node's local knowledge. It does not wait, and asks no other node.
     fn status(&self) -> ClusterStatus;
 
-    /// Whether this node is meant to become a voter, but the cluster cannot count on its vote yet.
+    /// Whether this node is still waiting for its promotion to voter to be committed. Also true while it does not know yet
+    /// whether it will become a voter.
     fn awaits_vote(&self) -> bool {
         false
     }

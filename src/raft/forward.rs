@@ -43,7 +43,7 @@ pub enum ForwardRequest {
     LeaseTime(i64),
     /// Add a node as a learner (a non-voting member).
     AddLearner(Peer),
-    /// Change voters and members.
+    /// Change which members are voters, and remove members.
     ChangeMembership(MembershipChange),
     /// Record a member's report about its own disk.
     ReportDisk {
@@ -93,8 +93,8 @@ pub enum ForwardRequest {
     },
     /// Decide on a machine's request for a new node ID.
     Apply(Box<ApplyCall>),
-    /// Like `ChangeMembership`, but sent by the leader's own reconciler, which changes the membership automatically. Unlike an
-    /// operator's removal, it does not bar the removed keys from joining again.
+    /// Like `ChangeMembership`, but sent by the leader's own reconciler, which changes the membership automatically. A member
+    /// that is removed this way may join again with the same public key. A member that an operator removes may not.
     Reconcile(MembershipChange),
     /// End the downgrade window, the time after an upgrade in which members can still return to the older release. The leader
     /// must support cluster version 4.
@@ -116,8 +116,8 @@ impl ForwardRequest {
             | Self::Join(_)
             | Self::TransferLeader(_)
             | Self::RevokeTicket { .. } => true,
-            // These requests bypass the control actor. That includes `ReportDisk` and `LeaderView`, because writes and stale
-            // reads depend on them.
+            // These requests bypass the control actor, the task that handles administrative calls. `ReportDisk` and `LeaderView`
+            // bypass it too, because ordinary writes and stale reads depend on them.
             Self::Propose(_)
             | Self::ReadIndex(_)
             | Self::RenewLeases(_)
@@ -213,7 +213,7 @@ impl ForwardReply {
     }
 }
 
-/// The request got no answer from the other node.
+/// Why a request that was sent to another node got no reply.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ForwardError {
     /// The request was certainly not delivered, so it is safe to send again.

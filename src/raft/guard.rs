@@ -86,7 +86,7 @@ pub struct OpenedStorage {
     pub log: DiskLogReader,
 }
 
-/// What a guard is built from.
+/// The components and settings from which a `Guard` is created.
 pub struct GuardParts {
     /// This node's identity, and what it has stored about other nodes.
     pub metadata: Metadata,
@@ -113,7 +113,7 @@ pub struct GuardParts {
 pub struct Caller {
     /// The caller's public key.
     pub key: PublicKey,
-    /// The node ID for which this node accepts connections from `key`, if any.
+    /// The node ID under which this node lets `key` connect, or `None` if it does not admit that key.
     pub admitted: Option<NodeId>,
     /// Whether an earlier connection from the same public key is still open.
     pub is_connected: bool,
@@ -172,8 +172,8 @@ impl Guard {
         self.stages.borrow().0
     }
 
-    /// The reason why this node serves no requests, if it is excluded from its cluster or a member objects to its taking part.
-    /// Otherwise `None`.
+    /// Returns why this node serves no requests, or `None` if the guard does not block it. The node is blocked if its data is
+    /// rolled back or has diverged, or if a member suspects it of being rolled back or a copy of another running node.
     pub fn reason(&self) -> Option<String> {
         self.lock().reason(self.parts.metadata.node_id())
     }
@@ -219,9 +219,9 @@ impl Guard {
         )
     }
 
-    /// Returns the log position (log ID and history hash) that this node sends when it requests a new node ID. Normally that is
-    /// the last committed entry in `held`. If `held` is marked as diverged from the cluster, it is the last entry in this node's
-    /// log.
+    /// Returns the log position (log ID and history hash) that this node sends when it requests a new node ID. `held` describes
+    /// the node's old data, and the position is normally that of `held.committed`. If `held` is marked as diverged from the
+    /// cluster, it is that of the last entry in this node's log.
     ///
     /// # Errors
     ///
@@ -246,7 +246,8 @@ impl Guard {
         runtime::blocking(save).await?.map_err(io::Error::other)
     }
 
-    /// Excludes this node from its cluster, because a leader has found that its data directory is a copy.
+    /// Excludes this node from its cluster, because a leader has found that it runs on a copied data directory: another process
+    /// with the same node ID takes part in the cluster.
     pub async fn note_copy(&self) {
         self.step(Event::Copy).await;
     }
@@ -301,10 +302,10 @@ impl Guard {
         Ok(response)
     }
 
-    /// Whether the peer with this key is still accepted since its last successful hello (connection handshake).
+    /// Whether this node still accepts the peer with this key, which it accepted at their last hello (connection handshake).
     ///
-    /// Call this after setting up a connection. New evidence that the peer was rolled back closes only open connections, so it
-    /// would miss one that was still being set up.
+    /// Call this after setting up a connection. If this node learns that the peer was rolled back, it closes only the open
+    /// connections, and so misses one that is still being set up.
     pub fn still_accepts(&self, key: &PublicKey) -> bool {
         self.lock().still_accepts(key)
     }
@@ -320,7 +321,8 @@ impl Guard {
         self.step(Event::Refused(by)).await;
     }
 
-    /// Records a member's durable position, and returns the furthest position that the member has reported.
+    /// Records the log position and vote that a member reports to have on disk. Returns the furthest position that this member
+    /// has reported so far.
     pub async fn hear_reached(&self, key: PublicKey, boot: u64, reached: DurablePosition) -> DurablePosition {
         match self.step(Event::Told { key, boot, reached }).await {
             Some(Action::Remind(furthest)) => furthest,
@@ -463,8 +465,8 @@ impl Guard {
         for action in actions {
             match action {
                 Action::Store if self.stage().is_excluded() => drop(self.store().await),
-                // Do not wait for the disk write. The peer must get the proof of a rollback even if this node's disk fails,
-                // because the peer stores the proof too.
+                // Do not wait for the write, so that a failing disk cannot hold up the reply to the peer. The peer must get the
+                // proof of a rollback even then, because the peer stores that proof too.
                 Action::Store => drop(self.store()),
                 Action::Disconnect(_) => {}
                 Action::Ask => self.ask_now(),

@@ -49,7 +49,7 @@ pub trait Peers: Send + Sync + 'static {
         BTreeSet::new()
     }
 
-    /// The nodes that have reported their own addresses since this process started, including this node.
+    /// Returns the addresses of this node, and of each peer that has reported its own addresses since this process started.
     fn addresses(&self) -> Vec<Peer> {
         Vec::new()
     }

@@ -10,7 +10,7 @@
 //! - A placeholder keeps its entry's log ID, and a membership entry is never replaced. openraft needs log IDs and memberships
 //!   for its replies.
 //! - No placeholder reaches the state machine. A Raft that has a `Placeholders` reader must have an [`ApplyFromLog`] too.
-//! - An entry cannot change between the two reads: it is committed, and the log is never purged past the state.
+//! - An entry cannot change between the two reads: it is committed, and the log never purges an entry that is not applied yet.
 
 use std::fmt::Debug;
 use std::io;
@@ -106,8 +106,8 @@ impl<R: RaftLogReader<TypeConfig>> RaftLogReader<TypeConfig> for Placeholders<R>
     }
 }
 
-/// A dyn-compatible log reader whose `read` returns one size-limited batch of entries. It erases the reader's type, so that the
-/// type of Raft is the same on all nodes.
+/// A dyn-compatible log reader whose `read` returns one size-limited batch of entries. It erases the reader's type, so that
+/// `ApplyFromLog`, and with it the Raft handle, needs no type parameter for the log.
 trait LimitedRead: Send + Sync {
     fn read(&mut self, start: u64, end: u64) -> BoxFuture<'_, io::Result<Vec<Entry>>>;
 }

@@ -1,12 +1,11 @@
-//! The leader's view: when a majority last confirmed the leader, and how far each member has replicated. Heartbeats carry this
-//! view, so that an idle follower need not poll for it.
+//! Defines the leader's view: when a majority last confirmed the leader, and how far each member has replicated. Heartbeats
+//! carry this view, so that an idle follower need not poll for it.
 //!
-//! A follower cannot know how long a heartbeat was delayed, so the view's times are sent as ages. The leader measures them from
-//! the moment when it received the follower's previous reply on that stream. The follower subtracts them from a moment before it
-//! sent that reply, which can only make them look older.
+//! A follower cannot know how long a heartbeat was delayed, so the view's times are sent as ages. The leader computes each age
+//! as of the moment when it received the follower's previous reply on that stream. The follower subtracts the age from a time
+//! before it sent that reply. So a delay can only make an event look older than it is.
 //!
 //! # Invariants
-//!
 //! No delay of a heartbeat or a reply makes a follower's state look more recent than it is. The first heartbeat of a stream
 //! carries no view.
 

@@ -1,8 +1,9 @@
-//! Finds the members that are catching up with the leader, so that the leader does not purge the log entries that they need.
+//! Periodically finds the members that are catching up with the leader, so that the leader does not purge the log entries that
+//! they need.
 //!
-//! A member starts to count as catching up if it is responsive, but lacks entries that the leader's snapshot covers. It stops
-//! counting once it has all entries that the leader had applied at the previous check. It keeps counting during an outage of up
-//! to `OUTAGE_MAX_MS`, because its transfer resumes afterwards.
+//! A member counts as catching up once it is responsive, but lacks entries that the leader's snapshot covers. It has caught up
+//! once it has all entries that the leader had applied at the previous check. A member that stops answering still counts as
+//! catching up for up to `OUTAGE_MAX_MS`, because its transfer resumes when it returns.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,7 +14,8 @@ use super::membership::matched_index;
 use super::observe::{self, Metrics};
 
 /// A lagging member starts to count as catching up only if it has answered the leader within this time. This is shorter than the
-/// pause between two checks, so such an answer shows that the member was running when the leader's snapshot was made.
+/// pause between two runs of `CatchingUp::check`, which looks at the snapshot from its previous run. So such an answer shows
+/// that the member was running after that snapshot was made.
 const ANSWERED_WITHIN_MS: u64 = 900;
 
 /// A member that has not answered the leader for this long no longer counts as catching up. It is longer than a reboot or a

@@ -21,13 +21,13 @@ use super::staleness::ConsensusState;
 use super::timings::{RaftTimings, SYNC_TOLERATED};
 use crate::RaftHandle;
 
-/// How long a leader that has lost its majority pauses its heartbeats, in election timeouts. The pause must let its followers
-/// elect a new leader: they need up to two timeouts to campaign, and one more for each further attempt.
+/// How long a leader that has lost its majority pauses its heartbeats, in election timeouts. The pause must be long enough for
+/// the followers to elect a new leader. They need up to two timeouts to start an election, and one more for each retry.
 const SILENCE_ELECTION_TIMEOUTS: u32 = 5;
 
-/// How many disk syncs a follower may need before it can answer a new leader promptly. They are one already in progress, and one
-/// each for the leader's vote, a log truncation and an append. A new leader waits that much longer for a majority before it
-/// pauses its heartbeats.
+/// How many disk syncs a follower may need before it can answer a new leader promptly. One may already be in progress, and the
+/// leader's vote, a log truncation and an append take one each. A new leader allows extra time for these syncs before it gives
+/// up on a majority and pauses its heartbeats.
 const SYNCS_BEFORE_FIRST_ANSWER_COUNT: u32 = 4;
 
 /// Decides whether this node, as leader, keeps sending heartbeats. A leader that no majority answers pauses them, so that its
@@ -81,8 +81,8 @@ fn quorum_timeout(timings: &RaftTimings) -> Duration {
     Duration::from_millis(timings.election_timeout_max_ms + 2 * timings.heartbeat_interval_ms)
 }
 
-/// Whether a leader should send heartbeats after the time `unanswered` without an answer from a majority. It is true until
-/// `quorum_timeout`. After that, pausing and sending alternate in phases of `SILENCE_ELECTION_TIMEOUTS` election timeouts.
+/// Whether a leader should send heartbeats, given that no majority has answered it for the duration `unanswered`. It is true
+/// until `quorum_timeout`. After that, pausing and sending alternate in phases of `SILENCE_ELECTION_TIMEOUTS` election timeouts.
 fn sends_heartbeats(unanswered: Duration, timings: &RaftTimings) -> bool {
     #[cfg(madsim)]
     if aspen_store::testing::planted::has(aspen_store::testing::planted::Bug::LeadsWithoutQuorum) {

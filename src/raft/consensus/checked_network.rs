@@ -41,7 +41,7 @@ use super::staleness::ConsensusState;
 use super::voter_logs::{VoterLog, VoterLogs};
 use crate::RaftHandle;
 
-/// The leader writes a snapshot file for a member only if that member has answered within this time.
+/// The leader writes a snapshot file for a lagging member only if that member has answered the leader within this time.
 const SNAPSHOT_FOR_ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
 /// The pause before retrying after a snapshot file could not be written. Attempts are expensive, because each may read the
@@ -130,8 +130,8 @@ pub(crate) struct CheckedClient<C> {
     client: C,
     target: NodeId,
     clock: Arc<QuorumClock>,
-    /// Signals when to send the commit notifications that this client delays in order to merge them with later entries. It is
-    /// set only for a client that replicates the log, because heartbeats must never be delayed.
+    /// Tells this client when to send the commit notifications that it holds back to merge them with later entries. It is `None`
+    /// unless the client replicates the log, because heartbeats must never be delayed.
     notifier: Option<Arc<CommitNotify>>,
     elections: Arc<Elections>,
     check: ReplyCheck,

@@ -41,7 +41,7 @@ struct State {
     in_progress_until: Option<Instant>,
     voted_at: Option<Instant>,
     last_duration: Duration,
-    /// The transfer that this node began as the leader, and when.
+    /// The leadership transfer that this node began as the leader, and when it began.
     transfer: Option<(TransferLeaderRequest<TypeConfig>, Instant)>,
     ballots: Ballots,
 }
@@ -108,8 +108,8 @@ impl Elections {
         }
     }
 
-    /// Whether this node's `pre_vote` is for the term that the target of its leadership transfer is trying to win. Such a
-    /// pre-vote would compete with the target, which may still be syncing its vote.
+    /// Whether this node's `pre_vote` would compete with the node to which it is transferring leadership. That is so if both try
+    /// to win the same term. The other node may still be syncing its vote.
     pub(super) fn competes_with_transfer(&self, pre_vote: &Vote) -> bool {
         let term =
             self.lock().transfer.as_ref().map(|(transfer, _)| transfer.from_leader().leader_id().term + 1);

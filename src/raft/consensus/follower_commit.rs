@@ -30,8 +30,9 @@ use crate::RaftHandle;
 /// form a majority.
 const VOTER_COUNT: usize = 3;
 
-/// The leader stops reporting its flushes to followers while its proposed but unapplied writes exceed this size. Reads must wait
-/// for every reported entry, and so would wait for that whole backlog.
+/// While a leader's proposed but unapplied writes exceed this size, it stops telling followers how far it has flushed its log.
+/// Followers may commit such entries by themselves, so reads must wait for all of them, and would then wait for the whole
+/// backlog.
 const BACKLOG_MAX_BYTES: usize = 512 * 1024;
 
 /// Tracks the last entry that this leader has announced to its followers as flushed. Followers may commit announced entries by
@@ -53,8 +54,8 @@ impl Drop for InBacklog<'_> {
 }
 
 impl Announced {
-    /// The last log index that this node has announced as flushed, if `leader` proposed that entry. Followers may have committed
-    /// up to that index by themselves.
+    /// Returns the index of the last entry that this node has announced to followers as flushed, or `None` unless `leader`
+    /// proposed that entry. Followers may have committed up to that index by themselves.
     pub fn index_under(&self, leader: &LeaderIdOf<TypeConfig>) -> Option<u64> {
         self.lock().filter(|announced| announced.leader_id == *leader).map(|announced| announced.index)
     }
@@ -91,8 +92,9 @@ pub fn is_possible(membership: &StoredMembership) -> bool {
     matches!(&membership.membership().get_joint_config()[..], [voters] if voters.len() == VOTER_COUNT)
 }
 
-/// Returns the entry that this leader may announce as flushed, and the other voters, which should be notified. Returns `None`
-/// unless this node leads a committed membership of three voters, and proposed the flushed entry in its current term.
+/// Returns the last flushed entry, which this leader may announce so that followers can commit it by themselves, and the voters
+/// to notify. Returns `None` unless this node leads a committed membership of three voters, and proposed that entry in its
+/// current term.
 ///
 /// Read `state` after `flush`, so that the membership in `state` is at least as new as the flushed entry.
 pub fn announcement(

@@ -86,8 +86,8 @@ pub(super) struct ReplyCheck {
     followers: Arc<Followers>,
     node_id: NodeId,
     acknowledged: Option<LogId>,
-    /// How many snapshots had been sent to this node ID when this `ReplyCheck` was created. Those snapshots do not count as
-    /// entries that the follower must have, because they may have gone to an earlier node with the same ID.
+    /// How many snapshots had been sent to this node ID when this `ReplyCheck` was created. The follower is not required to have
+    /// the entries of those snapshots, because they may have gone to an earlier node with the same ID.
     earlier_snapshots_count: u64,
 }
 
@@ -151,8 +151,8 @@ impl ReplyCheck {
     /// `LOG_INTERVAL` for each follower.
     pub(super) fn reject(&self, reply: BadReply) -> Unreachable<TypeConfig> {
         let node_id = self.node_id;
-        // A higher vote for this node itself is not logged as an error: this node may have been elected again since it sent the
-        // request.
+        // Do not log an error if the follower reports a higher vote for this node. This node may have been elected again since
+        // it sent the request.
         if reply == BadReply::OwnVote {
             return Unreachable::new(&reply);
         }
@@ -173,8 +173,9 @@ impl ReplyCheck {
     }
 }
 
-/// Checks a reply that reports a higher vote. A higher vote for this node itself is rejected, because it
-/// would make this node lead that term without an election.
+/// Checks a follower's reply that reports a `higher` vote than the one that was `sent`. Rejects a vote that is not in fact
+/// higher, or whose term is at least `TERM_MAX`. Also rejects a higher vote for this node, because that would make this node
+/// lead that term without an election.
 fn higher_vote(sent: &Vote, higher: Vote) -> Result<(), BadReply> {
     let (own, other) = (sent.leader_id(), higher.leader_id());
     if higher <= *sent || other.term >= TERM_MAX {

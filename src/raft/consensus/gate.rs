@@ -1,5 +1,5 @@
-//! Turns openraft's elections on or off for this node. Whether the node may campaign depends on its disk's health, and on
-//! whether it has been admitted as a member (its `Stage`).
+//! Turns openraft's elections on or off for this node. Whether the node may campaign depends on its disk's health, and on its
+//! `Stage`, which says whether it has passed the checks for a rolled-back data directory.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard};
@@ -23,8 +23,8 @@ pub enum Fitness {
 #[derive(Debug)]
 pub struct ElectionGate {
     state: Mutex<(Stage, Fitness)>,
-    /// Whether this node is excluded from its cluster. It is a copy of `Stage::is_excluded`, so that each request can read it
-    /// without the lock.
+    /// Whether this node must neither vote nor serve, because its data was rolled back or has diverged from the cluster's. It is
+    /// a copy of `Stage::is_excluded`, so that each request can read it without the lock.
     is_excluded: AtomicBool,
 }
 
@@ -43,8 +43,8 @@ impl ElectionGate {
         self.is_excluded.load(Ordering::Acquire)
     }
 
-    /// Whether this node is fit to be elected, even if only as a last resort. Voters that are starting up must wait for such a
-    /// node, because it may hold the only copy of a write.
+    /// Whether this node is fit to be elected, even if only as a last resort. Voters that are starting up must leave the
+    /// election to such a node if its log is longer, because it may hold the only copy of a write.
     pub(crate) fn is_electable(&self) -> bool {
         self.lock().1 != Fitness::Unfit
     }

@@ -19,7 +19,7 @@ use aspen_store::types::Vote;
 
 use super::observe::Metrics;
 
-/// Knows when each other node last accepted this one as its leader.
+/// Tracks when each other node last accepted this node as its leader, and derives when a majority last did.
 #[derive(Debug, Default)]
 pub struct QuorumClock {
     accepted: Mutex<BTreeMap<NodeId, Accepted>>,

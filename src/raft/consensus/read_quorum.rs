@@ -1,13 +1,14 @@
 //! Asks voters whether they still accept this node as their leader, so that a linearizable read can trust this node's state.
 //!
 //! openraft's own confirmation sends a heartbeat to every voter. This module asks only as many voters as a majority needs, the
-//! fastest first. It asks the remaining voters if an answer is late or a voter refuses.
+//! fastest first. It asks further voters if an answer is late or a voter refuses.
 //!
 //! # Invariants
 //!
 //! - A voter counts only if it has accepted this node as leader, in this term, after the read began.
 //! - A leader asks only while its lease is valid, that is, while a majority has confirmed it recently. Each question is a
-//!   heartbeat, so a leader without a majority would keep those voters from starting an election.
+//!   heartbeat, which keeps the voter from starting an election. So a leader that kept asking without a majority would prevent
+//!   its own replacement.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -26,8 +27,8 @@ use tokio::time::Instant;
 
 use super::quorum_clock::QuorumClock;
 
-/// To confirm its leadership for a read, the leader first asks only the fastest voters. It asks all others too after twice the
-/// fastest voter's last round trip plus this margin.
+/// Margin in the time that a leader waits for the fastest voters to confirm its leadership for a read. It waits for twice the
+/// fastest voter's last round trip plus this margin, and then asks all other voters too.
 const ASK_ALL_MARGIN: Duration = Duration::from_millis(5);
 
 /// The longest time that a leadership confirmation waits for the fastest voters, before it asks all other voters too.
@@ -36,8 +37,8 @@ const ASK_ALL_AFTER_MAX: Duration = Duration::from_millis(100);
 /// Longest wait for one voter's answer. The read's own timeout usually expires first.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long an unused network client stays in the pool before it is dropped. The peer closes an idle stream only after twice
-/// this time.
+/// How long an unused network client stays in the pool before it is dropped. A pooled client's stream is thus still open,
+/// because the peer closes an idle stream only after twice this time.
 const CLIENT_IDLE_TIMEOUT: Duration = Duration::from_millis(limits::STREAM_IDLE_MS);
 
 /// Sends a node a heartbeat under this leader's vote, and returns whether the node still accepts that leader.

@@ -45,12 +45,12 @@ const STATE_STEP_BYTES: u64 = 32 * 1024 * 1024;
 /// because a node reads its whole log at startup.
 const ENTRIES_FACTOR_MAX: u64 = 10;
 
-/// While a member catches up, the leader lets its log grow by up to this many times the size of the state file before it makes a
-/// snapshot. That is enough if new writes take at most two thirds of the bandwidth to that member.
+/// While a member catches up, the leader defers its next snapshot until the log has grown by an extra amount: at most this many
+/// times the size of the state file. That lets the member finish if new writes take at most two thirds of the bandwidth to it.
 const CATCH_UP_LOG_FACTOR: u64 = 2;
 
-/// A deferred snapshot is made anyway once this many entries have been applied since the last one, because the log's in-memory
-/// index grows with each entry.
+/// The most entries that may be applied since the last snapshot while the next one is deferred, for example for a member that is
+/// catching up. The limit is needed because the log's in-memory index grows with each entry.
 const DEFERRED_MAX_ENTRIES: u64 = 5_000_000;
 
 /// The pause between two checks of whether to make a snapshot or purge the log.
@@ -134,7 +134,8 @@ fn entries_between_snapshots(configured: u64, state_bytes: u64) -> u64 {
 /// Returns how many bytes must be logged before another full copy of the state is worth its cost. That is the previous copy's
 /// size, `copy_bytes`, minus `STATE_STEP_BYTES`, so it is zero for a small state.
 ///
-/// It is also zero if disk space is short. A growing log could then leave no space for the next copy, which may be twice as large.
+/// It is also zero if disk space is short. Otherwise the growing log could take the space that the next copy needs, and that
+/// copy may be twice as large as the previous one.
 fn log_min_bytes(copy_bytes: Option<u64>, spare_disk_bytes: u64) -> u64 {
     copy_bytes.filter(|bytes| spare_disk_bytes / 3 >= *bytes).unwrap_or(0).saturating_sub(STATE_STEP_BYTES)
 }
@@ -180,7 +181,8 @@ struct LogBounds {
     snapshot: Option<u64>,
     /// The applied index at which a snapshot was last asked for.
     asked_at: Option<u64>,
-    /// The applied index at which the state's file last shrank.
+    /// The applied index at which the state's file last shrank to less than half its size. A snapshot is due until one covers
+    /// this index.
     shrunk_at: Option<u64>,
     /// The point from which bytes are counted towards the next snapshot: the applied bytes and index when a snapshot was last
     /// requested, or when a check last saw a new snapshot.

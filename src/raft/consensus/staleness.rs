@@ -39,10 +39,10 @@ pub struct ConsensusState {
     pub commit_notifier: Arc<CommitNotify>,
     /// Tracks the election or the leadership transfer in which this node currently takes part.
     pub elections: Arc<Elections>,
-    /// Whether this node may campaign.
+    /// Decides whether this node may start an election.
     pub gate: ElectionGate,
-    /// The last entry that this node, as the leader, has told its followers is flushed to its disk. They may commit up to that
-    /// entry before the leader does.
+    /// The last log entry that this leader has announced to its followers as flushed to its own disk. The followers may commit
+    /// up to that entry before the leader does.
     pub announced: Announced,
     heard: Mutex<Heard>,
     /// Notified at the first message from a new leader, and when Raft's vote, role, leader or members change.
@@ -159,8 +159,8 @@ impl ConsensusState {
         heartbeat: &AppendEntriesRequest<TypeConfig>,
         answered_at: Instant,
     ) -> Option<LeaderView> {
-        // A heartbeat without a commit index only confirms the leadership for a read. Such heartbeats are frequent, so no view
-        // is attached to them.
+        // A heartbeat without a commit index only confirms the leadership for a read. Such heartbeats are frequent, so attach no
+        // report to them.
         heartbeat.leader_commit?;
         Some(self.lock().offered.as_ref().filter(|view| view.vote == heartbeat.vote)?.dated(answered_at))
     }
@@ -279,10 +279,10 @@ impl ConsensusState {
         heard.fresh_at
     }
 
-    /// Returns how far the applied state lags behind the leader, as a duration.
+    /// Returns how far this node's applied state lags behind the leader, as a duration.
     ///
-    /// The lag runs from when the state was last known to be current until a majority last confirmed the leader. Each
-    /// confirmation comes with a log index, and the lag is zero if this node has applied all of these indexes.
+    /// The lag starts when the state was last known to be current, and ends when a majority last confirmed the leader. It is
+    /// zero if this node has applied all entries that the leader had reported with those confirmations.
     pub fn lag(&self, applied_index: Option<u64>) -> Duration {
         let mut heard = self.lock();
         heard.settle(applied_index);

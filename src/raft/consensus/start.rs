@@ -118,7 +118,8 @@ pub enum RaftStartError {
 pub struct Started {
     /// The handle of openraft.
     pub raft: RaftHandle,
-    /// What this node knows of its leader, of elections and of the age of its applied state.
+    /// This node's consensus state besides openraft's own: its contact with the leader, the progress of elections, and how stale
+    /// its applied state may be.
     pub consensus: Arc<ConsensusState>,
     /// Confirms the node's leadership for linearizable reads.
     pub read_quorum: ReadQuorum,

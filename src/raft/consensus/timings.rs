@@ -16,9 +16,9 @@ pub struct RaftTimings {
     /// The upper end of the election timeout range, which is also the leader's lease. After hearing from the leader, a voter
     /// does not vote for another node for this long.
     pub election_timeout_max_ms: u64,
-    /// If set, the cluster version is raised this long after the most recent start of any member. If `None`, it is raised when
-    /// the downgrade window ends. That window is the time after an upgrade in which members can still return to the older
-    /// release.
+    /// If set, the cluster version (which enables a release's new features) is raised this long after the most recent start of
+    /// any member. If `None`, it is raised at the end of the downgrade window: the time after an upgrade in which members can
+    /// still return to the older release.
     pub version_raised_after_ms: Option<u64>,
 }
 
@@ -44,7 +44,7 @@ pub struct LinkTimeouts {
     pub keep_alive: Duration,
     /// A path (one pair of addresses) on which nothing arrives for this long is abandoned.
     pub path_idle: Duration,
-    /// The timeout for setting up a connection, including the hello.
+    /// The timeout for setting up a connection, including the hello, which is the first message on it.
     pub connect: Duration,
     /// The timeout for the reply to a short request, such as a heartbeat.
     pub rpc: Duration,
@@ -54,7 +54,7 @@ pub struct LinkTimeouts {
 }
 
 impl LinkTimeouts {
-    /// For machines in one network.
+    /// Returns the timeouts for nodes in one local network.
     pub fn lan() -> Self {
         Self {
             idle: Duration::from_secs(3),
@@ -66,7 +66,7 @@ impl LinkTimeouts {
         }
     }
 
-    /// For machines at several sites, and for links over relays.
+    /// Returns the timeouts for nodes at several sites, and for links over relays.
     pub fn wan() -> Self {
         Self {
             idle: Duration::from_secs(10),

@@ -30,7 +30,8 @@ impl VoterLogs {
     }
 }
 
-/// What the network client for one voter knows about that voter's log.
+/// Lets one voter's network client record where that voter's log ends, and predict from that whether the leader's first append
+/// will conflict.
 pub(super) struct VoterLog {
     all: Arc<VoterLogs>,
     voter: NodeId,

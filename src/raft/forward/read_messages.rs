@@ -29,11 +29,11 @@ pub enum LeaderRead {
     },
     /// Like `Head`, but also start `query` and return the first chunk of its result.
     Begin { auth_revision: u64, query: Box<SentQuery> },
-    /// Return the next keys, up to `max_bytes`.
+    /// Return the next keys of an unfinished query, up to `max_bytes`, and advance its cursor.
     Next { at: Position, max_bytes: u64 },
     /// Return the encoded length of the remaining keys, without moving the cursor. Stop counting above `max_bytes`.
     Measure { at: Position, max_bytes: u64 },
-    /// Forget these cursors.
+    /// Drop these cursors, which the leader keeps for unfinished queries.
     Close(Vec<CursorId>),
 }
 
@@ -128,8 +128,8 @@ impl SentQuery {
         }
     }
 
-    /// Validates a query that a member has sent, and converts it to a `Query`. `current` is this node's revision; a `Deferred`
-    /// query must not name a later one.
+    /// Validates a query that a member has sent, and converts it to a `Query`. `current` is this node's revision. A `Deferred`
+    /// query, which reads the keys that an applied write's response returns, must not name a later revision.
     ///
     /// # Errors
     ///

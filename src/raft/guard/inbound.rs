@@ -34,7 +34,7 @@ pub enum Withheld {
     /// This node has stopped serving, because `aspen-node recover` has replaced its cluster with a new one.
     #[error("the node has stopped serving, because `aspen-node recover` replaced its cluster")]
     Replaced,
-    /// This node has just started, and another reachable voter has a longer log than the candidate.
+    /// This node has just started, and withholds its vote because another reachable voter has a longer log than the candidate.
     #[error("the node has just started, and supports a voter with a longer log")]
     LongerLog,
     /// This node could not confirm that the leader's log continues its own history.

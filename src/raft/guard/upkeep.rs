@@ -87,8 +87,9 @@ impl Guard {
         }
     }
 
-    /// Starts an election at once if this node has no leader, and either is the only voter or has `waited` for at least a
-    /// leader's lease. After a start, openraft by itself would wait for a whole lease plus an election timeout.
+    /// Starts an election at once if this node has no leader and has waited long enough since its start. A sole voter need not
+    /// wait, and any other node must have `waited` for a leader's lease. openraft by itself would wait for a whole lease plus an
+    /// election timeout.
     async fn campaign_if_overdue(&self, waited: Duration) {
         let own = self.own();
         let node_id = own.introduction.node_id;
@@ -114,8 +115,8 @@ impl Guard {
         // position, so a new boot ID makes this node send it again.
         let mut told: BTreeMap<NodeId, (u64, DurablePosition)> = BTreeMap::new();
         loop {
-            // Send no positions while this process still waits to take part, because it may be a copy of the real node. A member
-            // assumes that whichever process sends a position is the node's current process.
+            // Send no positions while this node still waits to be cleared of a possible rollback. This process may be a copy of
+            // the real node, and a member treats whichever process sends a position as the node's current process.
             self.stages.subscribe().wait_for(|(stage, _)| !stage.waits()).await.ok();
             let reached = self.parts.storage.log.reached();
             let members =
@@ -133,7 +134,7 @@ impl Guard {
     }
 
     /// Periodically writes the proofs of rollbacks and the members' log positions to disk. If the disk fails, the node keeps
-    /// running, but forgets them at a restart.
+    /// running, but loses the unsaved proofs and positions at a restart.
     async fn keep_stored(&self, wire: &dyn Wire) {
         let metadata = &self.parts.metadata;
         let mut saved = metadata.processes();
