@@ -35,7 +35,7 @@ pub enum RaftMessage {
 /// These messages stay within the process: no other node can send them.
 impl ractor::Message for RaftMessage {}
 
-/// Owns a Raft node.
+/// The actor that owns a Raft node. It runs membership changes one at a time, and fails if Raft stops.
 pub struct RaftActor;
 
 impl RaftActor {

@@ -34,7 +34,7 @@ const RECORD_TIMEOUT_MS: u64 = 30_000;
 const PENDING_MAX_COUNT: usize = 256;
 
 /// A backup's audit record is ignored if its timestamp is more than this far ahead of the cluster's clock. Such a timestamp
-/// comes from a wrong clock, and would make it look as if backups still ran after they have stopped.
+/// comes from a wrong clock. It would make the last backup look recent long after backups have stopped.
 const BACKUP_AHEAD_MAX_MS: u64 = 60 * 60 * 1_000;
 
 /// The action name in the audit record that `aspen-node recover` writes.

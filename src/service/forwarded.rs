@@ -1,4 +1,5 @@
-//! Serves the requests that reach this node as the leader, from other members and from control actors.
+//! Serves the requests that reach this node because it is the leader. They are forwarded by other members, or passed on by a
+//! control actor (the task that handles administrative calls, such as membership changes).
 
 pub(crate) mod lagging_member_reads;
 
@@ -73,7 +74,8 @@ impl ForwardedRequests {
     }
 
     /// Validates a write that another member has encoded, possibly with a different build. Returns the write's deadline, and
-    /// whether the write has a nonce.
+    /// whether the write has a nonce. A nonce means that the forwarding follower answers its client as soon as it has applied
+    /// the write, without waiting for the leader's reply.
     ///
     /// Without this check, the log could get an entry that cannot be applied. That entry would stop every member, and stop them
     /// again after each restart.
@@ -89,8 +91,8 @@ impl ForwardedRequests {
         }
         let logged = decode_request(proposal).map_err(|error| refusal(error.to_string()))?;
         let (request, trailer) = (&logged.request, logged.trailer);
-        // Refuse a request that already has a time or a salt. The leader appends these fields itself, and no member could decode
-        // an entry that has them twice.
+        // Refuse a request that already has a timestamp, or the random salt that goes with one. The leader appends these fields
+        // itself, and no member could decode an entry that has them twice.
         if trailer.proposed_at_ms != 0 || trailer.salt != 0 {
             return Err(refusal("it has a time, which only the leader may set".to_owned()));
         }

@@ -122,8 +122,8 @@ impl KvService {
         }
     }
 
-    /// Runs a put, a delete or a transaction with etcd's semantics. A read-only transaction without a session is answered
-    /// without a Raft log entry.
+    /// Runs a put, a delete or a transaction with etcd's semantics. A read-only transaction is answered without a Raft log
+    /// entry, unless it has a session (with which the cluster recognizes retries).
     ///
     /// # Errors
     ///
@@ -235,9 +235,9 @@ impl KvService {
         if is_serializable {
             self.ensure_readable()?;
             self.ensure_caught_up_since_start().await?;
-            // This node may already have returned a revision to a client without having applied it. If so, wait until that
-            // revision is applied or the leader answers the read, so that the client never sees revisions go backwards. A node
-            // that is cut off from the leader serves its older state anyway.
+            // This node may already have given a client a reply from the leader, with a revision that this node has not applied
+            // yet. If so, wait until that revision is applied or the leader answers the read, so that the client never sees
+            // revisions go backwards. A node that is cut off from the leader serves its older state anyway.
             let Some(shown) = self.state.lag.returned_but_unapplied() else { return Ok(None) };
             return Box::pin(async {
                 let here = tokio::time::timeout(left(until), self.state.lag.applied_or_cut_off(shown));
@@ -302,8 +302,8 @@ impl KvService {
         Ok(())
     }
 
-    /// Keeps stale reads from going backwards after a restart, when the state may be older than a revision that this node
-    /// returned earlier. Waits up to `RESTART_LEADER_WAIT_MS` for the state to catch up, and otherwise refuses the read.
+    /// Keeps stale reads from going backwards after a restart. The restarted node's state may be older than a revision that it
+    /// returned before. So this waits up to `RESTART_LEADER_WAIT_MS` for the state to catch up, and otherwise refuses the read.
     async fn ensure_caught_up_since_start(&self) -> Result<(), KvError> {
         if self.state.lag.has_caught_up_since_start() {
             return Ok(());

@@ -32,7 +32,8 @@ use crate::replica::Replica;
 use crate::retry::Attempt;
 use crate::{REQUEST_RETRY_INTERVAL_MS, stopping};
 
-/// Proposes writes and confirms read indexes while this node leads. A request fails harmlessly if the node does not lead.
+/// Proposes writes, and confirms the leadership for linearizable reads, while this node leads. If the node does not lead, a
+/// request fails without effect.
 pub(super) struct Leader {
     pub(super) replica: Arc<Replica>,
     pub(super) disk_admission: DiskAdmission,
@@ -98,8 +99,8 @@ impl Leader {
         }
     }
 
-    /// Stamps a proposal with the current time, proposes it, and returns Raft's answer. The stamp is left out if an entry
-    /// stamped with the current second has already been applied.
+    /// Adds the current time to a proposal, proposes it, and returns Raft's answer. Times are whole seconds, so none is added if
+    /// an entry with the current second has already been applied.
     async fn write_with_time(
         &self,
         mut proposal: Proposal,

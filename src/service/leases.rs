@@ -21,8 +21,8 @@ use crate::{deadline, kv_error, left, millis, unreadable};
 /// entries, each of which deletes about a million keys.
 const REVOCATION_TIMEOUT_MS: u64 = 4 * limits::LARGE_DELETE_TIMEOUT_MS;
 
-/// The minimum memory per key that is assumed when estimating the cost of returning a lease's keys as JSON. Even a short key
-/// takes this much, because each key becomes a separate JSON value.
+/// When estimating the memory needed to return a lease's keys as JSON, each key counts as at least this many bytes on average.
+/// Even a short key takes this much, because each key becomes a separate JSON value.
 const JSON_KEY_MIN_BYTES: usize = 32;
 
 /// The details of a lease that a client receives.
@@ -58,10 +58,11 @@ async fn renew(router: Arc<Router>, ids: Vec<i64>) -> Result<Vec<u64>, KvError> 
     }
 }
 
-/// Corrects this node's lease timers after it has loaded the leases from disk or from a snapshot, by asking the leader how long
-/// each lease has gone without a renewal. Runs until the router is dropped.
+/// Corrects this node's lease timers by asking the leader how long each lease has gone without a renewal. It does so each time
+/// the node has loaded the leases from disk or from a snapshot. Runs until `router` is dropped.
 ///
-/// Loading restarts the timers. Without this correction, members that restart one after another would keep an abandoned lease alive.
+/// Loading the leases restarts their timers. Without this correction, members that restart one after another would keep an
+/// abandoned lease alive.
 pub(super) async fn learn_idle_times(router: Weak<Router>) {
     while let Some(router) = router.upgrade() {
         let replica = &router.replica;

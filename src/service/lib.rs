@@ -87,10 +87,11 @@ pub struct ServiceParts {
     pub forwarder: Arc<dyn Forwarder>,
     /// What the network knows about other nodes.
     pub peers: Arc<dyn Peers>,
-    /// Sends control calls, such as membership changes, to the members' control actors. If it is `None`, as in the simulation,
-    /// those calls are served directly or forwarded.
+    /// Sends administrative calls, such as membership changes, to the actor that handles them on the target member. If it is
+    /// `None`, as in the simulation, those calls are served directly or forwarded like other requests.
     pub control: Option<Arc<dyn ControlPlane>>,
-    /// What this node knows of its leader and of elections, including how old its applied state may be.
+    /// This node's consensus state besides openraft's own: its contact with the leader, the progress of elections, and how stale
+    /// its applied state may be.
     pub consensus: Arc<ConsensusState>,
     /// Confirms with a majority that this node leads, once for each batch of linearizable reads.
     pub read_quorum: ReadQuorum,
@@ -208,8 +209,8 @@ impl Services {
             state: state.clone(),
             audit: audit.clone(),
             offload: Default::default(),
-            // `input_bytes`, the memory for request bodies, is split evenly between small and large bodies. The requests in
-            // flight on one stream from another member may use half of one such share, which is a quarter of the total.
+            // Limit the requests in flight on one stream from another member to a quarter of `input_bytes`, the memory for
+            // request bodies. Small and large bodies each get half of that memory, and one stream may use half of such a share.
             in_flight_max_bytes: memory.input_bytes / 4,
             reads,
         };

@@ -57,8 +57,9 @@ impl RaftCluster {
         Self { replica: state.replica.clone(), state, metadata, own, founding: None }
     }
 
-    /// Configures the controller for a node that bootstraps together with others, or joins an existing cluster. Such a node
-    /// refuses `init`. Its status shows the message held by `progress`, which says what the node is waiting for.
+    /// Marks this node as one that must not create a cluster alone, because it bootstraps together with others or joins an
+    /// existing cluster. The node then refuses `init`. Its status shows the message in `progress`, which says what the node is
+    /// waiting for.
     #[must_use]
     pub fn with_bootstrap_status(self, progress: BootstrapStatus) -> Self {
         Self { founding: Some(progress), ..self }
@@ -96,7 +97,7 @@ impl RaftCluster {
                 .run(Operation::Init { own, others }, bound)
                 .await;
             made.map_err(|Unfinished| KvError::OutcomeUnknown { waited_ms: limits::REQUEST_TIMEOUT_MS })??;
-            // Raft's metrics show the new membership only a moment later.
+            // Wait until Raft's metrics show the new membership, which happens a moment after the initialization.
             let initialized = self.replica.raft.wait(Some(bound));
             let initialized =
                 initialized.metrics(observe::is_initialized, "the node belongs to a cluster").await;
@@ -136,9 +137,9 @@ impl RaftCluster {
         })
     }
 
-    /// Refuses a bootstrap if the stored cluster ID may have come from another member, because that would create a second
-    /// cluster with the same ID. If this node knows no peers, the ID is safe to use: it is left over from this node's own
-    /// interrupted bootstrap.
+    /// Refuses a bootstrap if this node knows other nodes but has no Raft log. Its stored cluster ID may then have come from
+    /// another member, and a bootstrap would create a second cluster with the same ID. If this node knows no peers, the ID is
+    /// safe to use: it is left over from this node's own interrupted bootstrap.
     fn ensure_cluster_id_is_unshared(&self, cluster_id: ClusterId) -> Result<(), ClusterError> {
         let replica = &self.replica;
         let has_others = !self.metadata.peers().is_empty() || replica.peers.addresses().len() > 1;
@@ -170,9 +171,9 @@ impl RaftCluster {
         let raft = &self.replica.raft;
         let known = || observe::with_metrics(raft, membership::current);
         if self.replica.is_removed() && !self.replica.is_replaced() {
-            // This node has been removed. The reply to the change may never arrive, because the leader disconnects a removed
-            // node at once. So report success only if this node's removal was the whole change: it cannot know whether any other
-            // part was made.
+            // This node has been removed, and the leader disconnects a removed node at once, so the reply to the change may
+            // never arrive. Report success only if the change consisted of nothing but this node's removal. This node cannot
+            // know whether any other part of the change was made.
             let own = BTreeSet::from([self.replica.node_id()]);
             let is_all = change.voters.is_none() && change.remove == own;
             return is_all.then(|| known().without(&own));

@@ -34,14 +34,15 @@ use self::own_findings::OwnFindings;
 use self::reports::Reports;
 use crate::{deadline, millis, stopping, unreadable};
 
-/// How long a follower waits to read its current vote from Raft. The follower attaches that vote to requests to the leader,
-/// which counts it towards the majority that confirms its leadership. After this timeout the request is sent without the vote.
+/// Timeout for a follower to read its current vote from its own Raft. The follower attaches that vote to requests to the leader.
+/// The leader then counts the follower towards the majority that confirms its leadership. After this timeout, the request is
+/// sent without the vote.
 const OWN_VOTE_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The key in `OwnFindings` under which this node stores the problems that it detects with rolled-back disks and diverged logs.
 pub(crate) const HISTORY_FINDINGS: &str = "history";
 
-/// The local member. Every service is built on it.
+/// This node's Raft instance, state and disk, together with what it knows locally about the cluster. Every service is built on it.
 pub struct Replica {
     pub(super) raft: RaftHandle,
     pub(super) reader: StateReader,
@@ -60,11 +61,11 @@ pub struct Replica {
     pub(super) removed: AtomicBool,
     /// Set once a leader has answered that this node's ID was removed.
     pub(super) is_told_removed: AtomicBool,
-    /// Set while this node knows that `aspen-node recover` has replaced its cluster with a new one. Operators see this as the
-    /// finding [`CLUSTER_REPLACED`].
+    /// Set while this node knows that `aspen-node recover` has replaced its cluster with a new one. The node reports this to
+    /// operators as the problem [`CLUSTER_REPLACED`].
     pub(super) replaced: AtomicBool,
-    /// Each member's start count from the replicated state, and when this node first saw that count. `observe_starts` uses it to
-    /// detect restarts.
+    /// For each member, how many times it has started according to the replicated state, and when this node first saw that
+    /// count. `observe_starts` uses it to detect restarts.
     pub(super) starts: Mutex<BTreeMap<NodeId, (u64, tokio::time::Instant)>>,
     /// How far this machine has got in joining its cluster.
     pub(super) entry: Mutex<aspen_membership::entry::State>,
@@ -142,8 +143,8 @@ impl Replica {
         &self.disk
     }
 
-    /// How far this node's state lags behind the leader. This is the time between two moments: when the state was last known to
-    /// be current, and when a majority last confirmed the leader.
+    /// Returns how far this node's state lags behind the leader, as a duration. It runs from when the state was last known to be
+    /// current, to when a majority last confirmed the leader.
     pub fn lag(&self) -> std::time::Duration {
         self.consensus.lag(self.reader.applied_index())
     }
@@ -183,7 +184,8 @@ impl Replica {
             // Assume a quorum if a majority has answered within the last half of the request timeout.
             return confirmed_at.is_some_and(|at| millis(at.elapsed()) < limits::REQUEST_TIMEOUT_MS / 2);
         }
-        // A leader without a majority may still send heartbeats, so recent heartbeats alone do not prove a quorum.
+        // On a follower, require both a newly applied entry and a recent message from the leader. Messages alone do not prove a
+        // quorum, because a leader without a majority may still send heartbeats.
         let is_recent = |silent| millis(silent) < self.timings.election_timeout_min_ms;
         self.reader.applied_index() > applied_index && self.consensus.last_heard().is_some_and(is_recent)
     }
@@ -349,7 +351,8 @@ impl Replica {
         self.disk.status(std::time::Instant::now()).state.may_lead()
     }
 
-    /// The voter to which this leader should transfer the leadership if its own disk is unhealthy.
+    /// Picks the voter to which this leader should transfer the leadership if the leader's disk is unhealthy. `unhealthy` has
+    /// the members that have reported unhealthy disks. Returns `None` if there is no suitable voter.
     pub(crate) fn successor(&self, unhealthy: &UnhealthyDisks) -> Option<NodeId> {
         let answered_within = Duration::from_millis(self.timings.election_timeout_max_ms);
         disk_reports::successor(&observe::metrics(&self.raft), unhealthy, answered_within)
@@ -374,11 +377,11 @@ impl Replica {
         }))
     }
 
-    /// Returns the time since this node last saw a member restart. It detects restarts by comparing the members' start counts in
-    /// the replicated state with those of the previous call.
+    /// Returns the time since this node last saw any member restart. It detects a restart when a member's start count in the
+    /// replicated state differs from the previous call.
     ///
-    /// The wait of `raft.version_raised_after_ms` before a cluster version raise counts from that restart. Followers call this
-    /// too, so that a new leader does not begin the wait again.
+    /// The leader raises the cluster version only `raft.version_raised_after_ms` after the last restart. Followers call this
+    /// too, so that a new leader need not begin that wait again.
     pub(crate) fn observe_starts(&self) -> Duration {
         let mut seen = self.starts.lock().expect("no code panics while it holds this lock");
         let now = tokio::time::Instant::now();

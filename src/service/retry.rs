@@ -15,7 +15,7 @@ const OTHER_CHANGE_TIMEOUT_MS: u64 = 2_000;
 /// each attempt is logged and may connect to a new member.
 const OTHER_CHANGE_RETRY_INTERVAL_MS: u64 = 400;
 
-/// How an attempt ended.
+/// The outcome of one attempt to send a request to the leader, which determines whether the request can safely be retried.
 #[derive(Debug)]
 pub(crate) enum Attempt<T> {
     /// The request got a final answer, which may be an error.
@@ -61,9 +61,9 @@ impl<T> Attempt<T> {
 pub(super) struct Retry {
     bound_ms: u64,
     ends_at: Instant,
-    /// When the current run of attempts that reached no leader began. It is `None` if the last attempt may have reached one.
+    /// Since when all attempts have failed to reach a leader. It is `None` if the last attempt may have reached one.
     undelivered_since: Option<Instant>,
-    /// An earlier attempt may have taken effect.
+    /// Whether an earlier attempt got no answer, so that it may have taken effect.
     unknown: bool,
 }
 
@@ -129,8 +129,8 @@ impl Retry {
     /// Returns the error for the client after the last attempt was refused with `error`. Normally that is `error` itself. It is
     /// `OutcomeUnknown` if an earlier attempt may have taken effect, and `error` does not rule that out.
     pub(super) fn refusal(&self, error: ClusterError) -> ClusterError {
-        // These refusals describe the cluster only as it is now, so an earlier attempt may still have been applied. Their cause
-        // may have arisen after that attempt. For example, the session was forgotten, the disk filled up, or permissions
+        // Decide whether this error leaves open that an earlier attempt was applied. The errors below do, because their cause
+        // may have arisen only after that attempt. For example, the session was forgotten, the disk filled up, or permissions
         // changed. Or a node was removed, refused or stopped, or a leader with an older build was elected.
         let is_transient = matches!(&error, ClusterError::Kv(error) if error.is_transient());
         let says_nothing_of_earlier_ones = is_transient
@@ -152,7 +152,8 @@ impl Retry {
         if self.unknown && says_nothing_of_earlier_ones { self.outcome_unknown() } else { error }
     }
 
-    /// The error of a request that gets no further attempt, because its caller has gone.
+    /// Returns the error for a request that is not attempted again because its caller was cancelled. It is `OutcomeUnknown` if
+    /// an earlier attempt may have taken effect, and `Stopping` otherwise.
     pub(super) fn abandoned(&self) -> ClusterError {
         self.refusal(KvError::Stopping { reason: "the request was cancelled".to_owned() }.into())
     }

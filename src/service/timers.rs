@@ -53,7 +53,7 @@ pub(super) async fn send_heartbeats(replica: Weak<Replica>) {
         let beats = check_quorum.allows_heartbeat(raft, consensus, timings) && leads;
         view::renew(&replica).await;
         if beats {
-            // If Raft has stopped, its actor reports that.
+            // Ignore an error. It means that Raft has stopped, which the Raft actor reports.
             raft.trigger().heartbeat().await.ok();
         }
         if leads {
@@ -80,15 +80,16 @@ pub fn campaign(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
                         consensus.longest_gap(interval * HEARTBEATS_OBSERVED_MIN_COUNT),
                     ),
                 ),
-                // No leader has been heard since startup, so wait for the full length of a leader lease. At startup openraft
-                // renews the last leader's lease, even if that leader is dead, and grants no votes until it ends.
+                // No leader has been heard since startup, so wait for a full leader lease, the time in which openraft grants no
+                // votes after hearing a leader. At startup, openraft restarts that lease for the last leader, even if that
+                // leader is dead.
                 None => (started_at.elapsed(), Duration::from_millis(timings.election_timeout_max_ms)),
             };
             let pause = match unheard {
                 _ if unheard < timeout => timeout - unheard,
                 _ if unheard < openraft_timeout(timings) => {
-                    // Campaign only if this node is a follower of an elected leader, which openraft calls a committed vote. An
-                    // uncommitted vote means that an election is in progress, and a new election would abort it. Raft is asked
+                    // Campaign only if this node follows an elected leader. In openraft's terms, its vote is then committed. An
+                    // uncommitted vote means that an election is in progress, and a new election would abort it. Ask Raft
                     // directly, because its metrics do not show a vote that is still being written to disk.
                     let follows = raft.with_raft_state(|state| {
                         state.server_state == ServerState::Follower && state.vote_ref().is_committed()
@@ -110,7 +111,9 @@ pub fn campaign(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
     })
 }
 
-/// Time without a message from the leader after which this node campaigns.
+/// Returns how long this node waits without a message from the leader before it campaigns. That is `GAPS_UNTIL_ELECTION` times
+/// `longest_gap`, the longest recent gap between the leader's messages. It is at least `election_timeout_max_ms`, and at most
+/// openraft's own timeout, which is also used if no gap is known.
 fn election_timeout(timings: &RaftTimings, longest_gap: Option<Duration>) -> Duration {
     let Some(longest_gap) = longest_gap else { return openraft_timeout(timings) };
     let lease = Duration::from_millis(timings.election_timeout_max_ms);

@@ -1,11 +1,12 @@
 //! Decides whether the cluster version may rise, and explains why not (ADR 0031).
 //!
 //! The replicated state records the version that each member supports. Two other inputs come from each member's status reports:
-//! its setting `cluster_version_max`, and its timer for the downgrade window. That window is the time after an upgrade in which
-//! the old build can still return. These two inputs cannot be in the state, because the previous release must be able to read
-//! everything there.
+//! its setting `cluster_version_max`, and its timer for the downgrade window. That window is the period after an upgrade in
+//! which the old build can still be reinstalled. These two inputs cannot be in the replicated state, because the previous
+//! release must be able to read everything there.
 //!
 //! # Invariants
+//!
 //! - The version never rises past a member's `cluster_version_max`.
 //! - The version rises only once this node has a report from every member, sent after that member's last recorded start.
 //! - While a machine is rejoining under a new ID (healing), only `aspen upgrade finalize` raises the version.
@@ -39,8 +40,9 @@ const FIRST_VERSION_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct Upgrade {
     pub version: ClusterVersion,
     members: Vec<Member>,
-    /// The downgrade settings of recently removed members. They still count, because a machine that rejoins under a new ID is
-    /// briefly not a member. Only `aspen upgrade finalize` ignores them.
+    /// The downgrade settings (`cluster_version_max` and the downgrade window) of recently removed members. They still hold back
+    /// the cluster version, because a machine that rejoins under a new ID is briefly not a member. Only `aspen upgrade finalize`
+    /// ignores them.
     departed: Vec<RollbackTerms>,
     /// The machines that are expected to rejoin under new IDs, each given by its last ID and name. They block an automatic raise
     /// of the cluster version, because this node may never have seen their `cluster_version_max`.
@@ -57,7 +59,8 @@ struct Member {
     /// The highest cluster version that the member's build supports, or the first version until that is
     /// recorded.
     supports: ClusterVersion,
-    /// The member's start count, as last recorded in the state.
+    /// How many times the member has started, according to the replicated state. It is `None` if the state has no record of the
+    /// member yet.
     starts: Option<u64>,
     /// The downgrade settings and timer that the member has reported since its last recorded start.
     terms: Option<RollbackTerms>,
@@ -124,7 +127,8 @@ impl Upgrade {
         Ok(Self { version, members, departed, healing, has_former_members, explicit_left })
     }
 
-    /// The version to which the cluster may be raised now without `aspen upgrade finalize`, or `None` if it must stay at its version.
+    /// Returns the version to which the cluster may be raised automatically now, or `None` if it must stay at its current
+    /// version. `aspen upgrade finalize` uses different rules.
     pub fn due(&self) -> Option<ClusterVersion> {
         let all_reported =
             self.healing.is_empty() && self.members.iter().all(|member| member.terms.is_some());
@@ -180,8 +184,8 @@ impl Upgrade {
             && self.members.iter().all(has_run_one_build)
     }
 
-    /// Whether the timer of the downgrade window is running. It runs if all members are upgraded, and no member's
-    /// `cluster_version_max` keeps the cluster at its present version.
+    /// Whether the downgrade window (the period after an upgrade in which the old build can still be reinstalled) is counting
+    /// down. It is if all members are upgraded, and no member's `cluster_version_max` keeps the cluster at its current version.
     pub fn is_timer_running(&self) -> bool {
         self.allowed().is_some() && self.outdated().is_empty()
     }
@@ -197,7 +201,8 @@ impl Upgrade {
         outdated.filter_map(|member| Some((member.node_id, member.starts?))).collect()
     }
 
-    /// The elapsed part of the downgrade window, merged from the timers of all members.
+    /// Returns how much of the downgrade window has elapsed, by merging the timers that the members have reported. That window
+    /// is the period after an upgrade in which the old build can still be reinstalled.
     pub fn timer(&self) -> WindowTimer {
         self.terms().map(|terms| &terms.timer).fold(WindowTimer::after(self.outdated()), WindowTimer::merge)
     }

@@ -1,6 +1,6 @@
-//! The doctor's advice on adding members and bringing them back. The advice depends on whether the cluster was formed from a
-//! list of members or with join tickets. It must never contradict the leader's reconciler, which changes the membership
-//! automatically.
+//! The advice that `aspen doctor` gives on adding members, and on restoring members that do not answer. The advice depends on
+//! whether the cluster was formed from a list of members or with join tickets. It must never contradict the leader's reconciler,
+//! which changes the membership automatically.
 
 use aspen_model::{Declaration, NodeId};
 
@@ -57,7 +57,7 @@ pub(super) fn add_voter(topology: &Topology<'_>, more: &str) -> String {
     add + more
 }
 
-/// What to do about a member that does not answer.
+/// Returns advice for the operator on how to restore or replace a member that does not answer.
 pub(super) fn bring_back(topology: &Topology<'_>, node: &Node<'_>) -> String {
     let id = node.id();
     let is_reported = |codes: &[&str]| reported(topology, codes).any(|message| mentions(message, id));

@@ -1,4 +1,5 @@
-//! The problems of a cluster, each with its remedy. Their codes must stay stable.
+//! Finds a cluster's problems for `aspen doctor`, and reports each as a `Finding` with its remedy. The codes of the findings
+//! must stay stable.
 
 use std::collections::BTreeMap;
 

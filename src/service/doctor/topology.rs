@@ -279,8 +279,8 @@ impl<'a> Topology<'a> {
         let is_lost = |url: &str| {
             outage.relay == Some(url) || (lost_server.is_some() && self.server_of(url) == lost_server)
         };
-        // The two nodes can switch to another member's relay only if both builds are new enough to report `vitals`, and their
-        // current relays do not use TLS.
+        // Check whether the two nodes could switch to another member's relay. Both must run a build that can switch, which shows
+        // in their reporting `vitals`. Also, their current relays must not use TLS.
         let can_fail_over = one.vitals().is_some()
             && other.vitals().is_some()
             && relays.iter().all(|url| url.starts_with("http://"))
@@ -315,11 +315,15 @@ impl<'a> Topology<'a> {
         homes.chain(pairs.filter_map(|(one, other)| relays_between(one, other)).flatten()).collect()
     }
 
-    /// Guesses which member's machine runs the relay at `url`. If that member fails, the relay is assumed to fail too.
+    /// Guesses which member's machine runs the relay at `url`. If that member fails, the relay is assumed to fail too. The first
+    /// match in this order wins:
     ///
-    /// The best match is a member whose relay listens on exactly that address. Failing that, it takes the only member with that
-    /// IP address, then a relay server that is reached through `url`, then one on the same port. Loose matches are accepted
-    /// because a needless warning is better than a missing one.
+    /// - a member whose relay listens on exactly that address;
+    /// - the member with that IP address, if there is only one;
+    /// - a member that runs a relay, and is itself reached through `url`;
+    /// - a member whose relay listens on the same port.
+    ///
+    /// Loose matches are accepted because a needless warning is better than a missing one.
     pub fn server_of(&self, url: &str) -> Option<NodeId> {
         let (host, port) = host_and_port(url);
         let ip = host.trim_matches(['[', ']']).parse::<IpAddr>().ok();

@@ -51,8 +51,8 @@ struct Cursor {
     _share: ReplyShare,
 }
 
-/// The unsent keys of one operation in a query, which did not fit into the first reply. `start` is kept so that the lagging
-/// member can fetch these keys again from the beginning.
+/// The state of a cursor for one operation of a query: the keys that did not fit into the first reply. `start` has all of those
+/// keys, so that the lagging member can fetch them again from the beginning.
 struct Operation {
     start: Keys,
     /// The number of chunks read so far, and the keys that remain after them. It is `None` before the first chunk, and while a

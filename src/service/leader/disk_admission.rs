@@ -26,8 +26,8 @@ use crate::replica::Replica;
 use crate::retry::Attempt;
 use crate::unreadable;
 
-/// Decides which error a delete gets when there is no disk space for it. If its keys, including overhead, exceed this size, the
-/// error is "too large" instead of "disk full". The client library then retries the delete in smaller parts.
+/// The size up to which a delete counts as small: the bytes of its keys, including overhead. If there is no disk space for a
+/// larger delete, the error is "too large" instead of "disk full". The client library then retries the delete in smaller parts.
 const SMALL_DELETE_MAX_BYTES: usize = limits::DELETE_MAX_KEYS * limits::KV_OVERHEAD_BYTES;
 
 async fn decode(proposal: &Proposal) -> Result<Request, KvError> {

@@ -1,15 +1,16 @@
 //! Tracks the expiry of leases on the leader, renews them, and revokes those that have expired.
 //!
-//! No leader revokes a lease before the time that an earlier leader granted is over. Two rules ensure this. A renewed lease's
-//! time to live counts from a moment at which a majority still followed the leader. And a new leader restarts the timer of every
-//! lease that may have been renewed (`store/apply/lease_clock.rs`).
+//! A new leader never revokes a lease sooner than an earlier leader has promised. Two rules ensure this:
+//!
+//! - A renewed lease's time to live counts from a moment at which a majority still followed the leader.
+//! - A new leader restarts the timer of every lease that may have been renewed (`store/apply/lease_clock.rs`).
 //!
 //! # Invariants
 //!
 //! - A lease is revoked only in the term in which it was found expired. In a later term, another leader may have renewed it.
 //! - A revocation never ends a newer lease with the same ID (`leader/grants.rs`).
-//! - A lease is called idle if the log shows no grant or renewal of it in this term. The renewal of an idle lease is
-//!   acknowledged only after that renewal is committed.
+//! - A lease is called idle if the log shows no grant or renewal of it in this term. The renewal of an idle lease is written to
+//!   the log, and is acknowledged only once it is committed.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -42,7 +43,7 @@ const REVOCATIONS_MAX_COUNT: usize = 256;
 pub struct LeaseKeeper {
     replica: Arc<Replica>,
     leader: Arc<Leader>,
-    /// Confirms with a majority that this node leads.
+    /// Confirms with a majority that this node leads, and returns the read index. Concurrent callers share one confirmation.
     leadership: Rounds<(), u64>,
     /// The term in which this node, as a new leader, last restarted the leases' expiry timers.
     term: Mutex<u64>,
@@ -103,8 +104,8 @@ impl LeaseKeeper {
         let renewed_at = Instant::now();
         let clock = self.replica.reader.leases();
         let renew = |id: &i64| clock.renew(*id, renewed_at).map_or(0, |ttl| ttl.as_secs());
-        // Renew all leases now, so that none of them expires during the waits below. One such wait is for writing another
-        // lease's renewal to the log.
+        // Renew all leases first, so that none of them expires during the waits below, for example while another lease's renewal
+        // is written to the log.
         ids.iter().for_each(|id| _ = renew(id));
         let last_applied = match self.confirm_for(ids, asker).await {
             Ok(last_applied) => last_applied,

@@ -151,8 +151,8 @@ async fn run(
 /// last index, or `None` if Raft has stopped.
 async fn await_room(raft: &RaftHandle, reader: &StateReader, max_count: u64) -> Option<u64> {
     loop {
-        // Raft handles its messages in order, and handles none while its log's queue is full. So this query is answered only
-        // after the log has taken all earlier proposals.
+        // Raft handles its messages in order, and pauses while the log's write queue is full. So Raft answers this query only
+        // after the log has accepted all earlier proposals.
         let state =
             raft.with_raft_state(|state| (state.log_ids.last().map(LogId::index), state.server_state));
         let (last_index, role) = state.await.ok()?;

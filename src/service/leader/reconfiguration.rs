@@ -54,7 +54,8 @@ impl Reconfiguration {
         })
     }
 
-    /// Serves a request for which [`ForwardRequest::is_control_call`] holds.
+    /// Serves an administrative request, which changes the members, the join tickets, the cluster version or the leader.
+    /// [`ForwardRequest::is_control_call`] must be true for `request`.
     pub(crate) async fn serve(&self, request: ForwardRequest, bound: Duration) -> Attempt<ForwardReply> {
         let Self { admissions, transfer, .. } = self;
         match request {
@@ -98,9 +99,9 @@ impl Reconfiguration {
         }
     }
 
-    /// Prepares a membership change that an operator has requested. It checks that the new voters have caught up. It also
-    /// revokes any permission for the members being removed to rejoin with only their keys. The reconciler's automatic changes
-    /// skip these steps.
+    /// Prepares a membership change that an operator has requested. Checks that the new voters have caught up, and makes sure
+    /// that the members being removed cannot rejoin just by presenting their public keys. The leader's automatic membership
+    /// changes skip these steps.
     async fn prepare(&self, change: &MembershipChange) -> Result<(), ClusterError> {
         promotion::ensure_caught_up(&self.admissions, change).await?;
         self.admissions.bar(&change.remove).await
@@ -113,7 +114,8 @@ impl Reconfiguration {
                 "the leader is transferring the leadership before it is removed as a voter".to_owned(),
             ),
             Ok(false) => {
-                // The right to vote is tied to one data directory, so each member's directory is recorded before the voters change.
+                // Record the ID of each member's data directory before the voters change, because a member may vote only with
+                // the data directory that is recorded for it.
                 self.admissions.note_members().await;
                 departures::change(&self.admissions, change, bound).await
             }

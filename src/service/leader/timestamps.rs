@@ -3,8 +3,8 @@
 //! # Invariants
 //!
 //! From cluster version 4 on, every proposal is stamped with the current second, until one proposal with that stamp has been
-//! applied. So even if a stamped proposal is lost, later proposals do not inherit an old time. An idle cluster writes no
-//! timestamps.
+//! applied. An entry without a stamp inherits the last stamp in the log, and this rule keeps that time current even if a stamped
+//! proposal is lost. An idle cluster writes no timestamps.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -23,8 +23,8 @@ use openraft::{RaftState, ServerState};
 use crate::millis;
 use crate::replica::Replica;
 
-/// The minimum interval at which stale reads on the leader update its record of how fresh its own state is. Each update queries
-/// Raft, so this interval spares most stale reads that query.
+/// A stale read on the leader updates the leader's record of how fresh its own state is, but at most once in this interval. Each
+/// update queries Raft, so the limit spares most stale reads that query.
 const OWN_CONFIRMATION_INTERVAL_MS: u64 = 5;
 
 /// How long a stale read on the leader waits for Raft to report the commit index. The timeout is needed because Raft does not
@@ -88,7 +88,7 @@ impl LeaderViews {
         MemberProgress { last_heard_ms: known.last_heard_ms.map(|ms| ms.saturating_add(ago_ms)), ..known }
     }
 
-    /// Brings [`Self::fresh_at`] up to date if this node leads.
+    /// If this node leads, advances [`Self::fresh_at`] to the last time that a majority confirmed its leadership.
     pub(crate) async fn note_own_confirmation(&self) {
         let Replica { consensus, reader, .. } = &*self.replica;
         let Some((vote, moment)) = confirmation(&self.replica) else { return };

@@ -30,9 +30,9 @@ use crate::{deadline, left};
 /// The most backups that a node makes at a time. Each backup reads the whole state, and needs as much disk space as the state.
 const BACKUPS_MAX_COUNT: usize = 1;
 
-/// A backup skips its initial size estimate if the free disk space is at least this many times the size of the state file. The
-/// factor leaves room for backups in etcd's snapshot format, whose values are not compressed. A backup that turns out even
-/// larger fails before it fills the disk.
+/// Before a backup starts, its size is normally estimated to check for disk space. That is skipped if the free space is at least
+/// this many times the size of the state file. The factor leaves room for backups in etcd's snapshot format, whose values are
+/// not compressed. A backup that turns out even larger fails before it fills the disk.
 const UNMEASURED_SPACE_FACTOR: u64 = 8;
 
 /// Makes backups of this node's state.
@@ -124,8 +124,8 @@ impl Backups {
             if !has_failed && space.fits_now(file_bytes.saturating_mul(UNMEASURED_SPACE_FACTOR)).is_ok() {
                 return Ok(Ok(()));
             }
-            // After deletes, the backup may be much smaller than the file. Measuring it reads the whole
-            // state, so for a large file the file's size is used instead.
+            // Compute the backup's real size, because after deletes it may be much smaller than the state file. That reads the
+            // whole state, so for a large file, use the file's size instead.
             let bytes = match file_bytes <= SNAPSHOT_MEASURE_MAX_BYTES {
                 true => measure(&reader)?,
                 false => file_bytes,

@@ -1,5 +1,5 @@
-//! Limits how much revision history is kept. The leader compacts old revisions. It also purges (deletes) the compacted history,
-//! including history that clients have compacted.
+//! Limits how much revision history is kept. The leader compacts old revisions, which makes them unreadable. It then purges
+//! them, which deletes their data. It also purges revisions that clients have compacted.
 
 mod retention;
 
@@ -33,9 +33,10 @@ const CHECK_INTERVAL_MS: u64 = 1_000;
 /// that other writes are delayed by some tens of milliseconds.
 const PURGE_IN_FLIGHT_COUNT: usize = 8;
 
-/// Purge steps (log entries that delete compacted history) are proposed concurrently only while about this many or more are
-/// still needed. This avoids surplus steps, each of which would scan the compacted revision's changes again. The value is twice
-/// `PURGE_IN_FLIGHT_COUNT`, because a second node may be purging at the same time.
+/// Minimum backlog, in purge steps, at which the steps are proposed concurrently. A purge step is a log entry that deletes a
+/// part of the compacted history. With a smaller backlog, some concurrent steps would be unnecessary, and each of those would
+/// scan the compacted revision's changes again. The value is twice `PURGE_IN_FLIGHT_COUNT`, because a second node may be purging
+/// at the same time.
 const PURGE_BACKLOG_STEPS: usize = 2 * PURGE_IN_FLIGHT_COUNT;
 
 /// Compacts the history down to `keep_revisions` revisions whenever it exceeds that number by more than 10%, regardless of age
@@ -88,10 +89,11 @@ pub fn keep_recent(state: Arc<ReplicatedState>, min_age: Duration) -> BoxFuture<
     })
 }
 
-/// Returns the smallest reserve among the members' disks that are short of space, or `None` if no disk is. A disk's reserve is
-/// the bytes that it keeps free for deletes and compaction.
+/// Returns the smallest reserve of any member's disk that is short of space, or `None` if no disk is short. A disk's reserve is
+/// the number of bytes that it keeps free for deletes and compaction.
 fn reserve_of_short_disk(state: &ReplicatedState) -> Option<u64> {
-    // The leader's own disk counts as short of space early: before it refuses writes, and while the next snapshot still fits.
+    // Count the leader's own disk as short of space well before it is full, while it still accepts writes and still has space
+    // for the next snapshot.
     let state_bytes = state.replica.reader().last_file_bytes();
     let own = state.replica.disk.space().last_measurement();
     let own = own.filter(|own| own.free_bytes < 2 * own.reserve_bytes + state_bytes);
@@ -105,7 +107,8 @@ fn reserve_of_short_disk(state: &ReplicatedState) -> Option<u64> {
 struct Checks<'s> {
     state: &'s ReplicatedState,
     ticks: tokio::time::Interval,
-    /// The compacted revision up to which this leader has purged the history.
+    /// The revision up to which this node, as leader, has finished deleting the compacted history. It is reset to `None` when
+    /// the node stops leading.
     purged: Option<Revision>,
 }
 
@@ -170,8 +173,8 @@ async fn purge_step(state: &ReplicatedState) -> Result<bool, KvError> {
     Ok(matches!(reply.outcome, Some(Outcome::HistoryPurge(HistoryPurgeReply { more: true }))))
 }
 
-/// Purges compacted history for at most `COMPACT_WAIT_MS`. The leader deletes any remainder in the
-/// background.
+/// Deletes the compacted history, and returns when that is done, fails, or has taken `COMPACT_WAIT_MS`. The leader deletes any
+/// remainder in the background.
 pub(crate) async fn await_purge(state: &ReplicatedState) {
     let bound = Duration::from_millis(COMPACT_WAIT_MS);
     if !matches!(tokio::time::timeout(bound, purge_history(state)).await, Ok(Ok(()))) {

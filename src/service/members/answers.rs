@@ -1,7 +1,9 @@
-//! A running node's answers to the other initial members during a bootstrap, and to machines that ask for a new node ID.
+//! How a running node answers the other initial members during a bootstrap, and machines that ask for a new node ID.
 //!
 //! # Invariants
-//! A machine's request for a new ID (an application) is passed to the leader only if this member knows the machine's key or ticket.
+//!
+//! A machine's request for a new ID (an application) is passed to the leader only if this member knows the machine's public key
+//! or join ticket.
 
 use aspen_membership::application::{Answer, ApplyCall, Decision};
 use aspen_membership::bootstrap::founding::{BootstrapRefusal, BootstrapView, ensure_agrees};
@@ -53,13 +55,14 @@ pub async fn agree(
 pub struct Machine {
     /// The public key with which the machine has authenticated.
     pub key: PublicKey,
-    /// Whether this node has ever known `key` to belong to a member.
+    /// Whether this node has ever known the public key `key` as the key of a cluster member, now or in the past.
     pub was_member: bool,
     /// Whether this node's settings list `key` among the members.
     pub is_listed: bool,
 }
 
-/// Tells a calling machine this node's cluster ID, whether there is a leader, and whether the caller's key is known.
+/// Builds the answer to a machine that asks about this node's cluster. The answer has the cluster ID, whether there is a leader,
+/// and whether this node knows the machine's public key. It is `NoCluster` if this node belongs to no cluster yet.
 pub fn cluster(services: &Services, metadata: &Metadata, caller: Machine) -> Answer {
     let replica = &services.replica;
     let Some(cluster_id) =

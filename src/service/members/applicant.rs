@@ -66,10 +66,12 @@ pub async fn application(
     })
 }
 
-/// Shows the leader's decision on this node's request for a new ID in the node's status, report and log.
+/// Records the leader's decision on this node's request for a new node ID. If the decision keeps the node from joining, the
+/// reason is logged, and shown in the node's status and by `aspen doctor`. Also records whether the decision means that this
+/// node was removed.
 pub fn note(replica: &Replica, decision: &Decision) {
-    // Only a node with a Raft log considers itself removed. A node without a log has only taken its ID from its settings, so the
-    // removed member was an earlier holder of that ID.
+    // Treat this node as removed only if it has a Raft log. A node without a log has merely taken its ID from its settings, so
+    // the member that was removed was an earlier node with the same ID.
     let has_log = observe::with_metrics(&replica.raft, observe::is_initialized);
     let is_removed = matches!(decision, Decision::Barred(_) | Decision::NotDeclared(Some(_)));
     replica.is_told_removed.store(has_log && is_removed, Ordering::Release);

@@ -12,10 +12,11 @@ use aspen_store::mvcc::error::StateError;
 use crate::replica::Replica;
 use crate::unreadable;
 
-/// Refuses a change that merely lists the present voters, if some learner is about to become a voter. Such a change may be meant
-/// to demote that learner, and would not prevent its promotion.
+/// Refuses a membership change that only lists the current voters again, if some learner is about to become a voter. The
+/// operator may have meant the change to demote that learner, but it would not prevent the promotion.
 ///
 /// # Errors
+///
 /// [`ClusterError::ChangeInProgress`] if the change is refused. It also fails if the state is unreadable.
 pub(super) fn ensure_effective(replica: &Replica, change: &MembershipChange) -> Result<(), ClusterError> {
     let voters = observe::with_metrics(&replica.raft, membership::newest_voters);

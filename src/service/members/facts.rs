@@ -55,8 +55,9 @@ pub fn observation<'a>(
                 .former_ids()
                 .is_ok_and(|former| former.get(&settings.key) == Some(&metadata.node_id()))
         };
-        // Take the proofs from the guard's memory instead of from disk, so that they count even if saving them has failed. A
-        // proof is evidence that excludes a node from the cluster, such as evidence of a rolled-back disk.
+        // A proof is evidence that excludes a node from the cluster, such as evidence of a rolled-back disk. Take the proofs
+        // from the in-memory copy in `guard`, which collects them, instead of from disk. They then count even if saving them has
+        // failed.
         let proofs = replica.peers.guard().map(|guard| guard.proofs()).unwrap_or_default();
         Observation {
             directory: Directory { proofs, ..directory(metadata) },

@@ -1,10 +1,11 @@
 //! Marker files that stop a node from getting a new node ID for its data directory. A directory is marked if it has diverged (it
 //! holds committed writes that its cluster lacks), or is a copy of another node's directory.
 //!
-//! The files are needed because the evidence does not last. A leader can detect divergence only until it purges its log, and can
-//! detect a copy only while the original node runs.
+//! The files are needed because neither condition stays detectable. A leader can detect divergence only until it purges its log,
+//! and can detect a copy only while the original node runs.
 //!
-//! Each file holds the cluster ID. So a marker no longer applies after `aspen-node recover` has created a new cluster.
+//! Each file holds the cluster ID. So a marker no longer applies after `aspen-node recover` has created a new cluster, which has
+//! another ID.
 
 use std::io;
 use std::path::Path;

@@ -25,10 +25,10 @@ const TICKET_TTL_MS: u64 = 5 * 60 * 1_000;
 /// The user name under which the audit log records tickets for nodes that join by host name.
 const AUDIT_USER: &str = "cluster secret";
 
-/// Issues tickets to nodes that join by host name, and records the key of each name.
+/// Issues join tickets to nodes that join by host name, and records which public key belongs to each host name.
 #[derive(Clone)]
 pub struct NameTickets {
-    /// Issues the tickets.
+    /// The cluster controller through which the join tickets are issued.
     pub cluster: Arc<RaftCluster>,
     /// Gives access to the replicated state and the audit log.
     pub services: Services,
@@ -37,7 +37,8 @@ pub struct NameTickets {
 }
 
 impl NameTickets {
-    /// Returns this node's bootstrap status to another node that has contacted it by host name.
+    /// Answers another node that has contacted this node by host name. The answer says whether this node is a member of a
+    /// cluster, is ready to bootstrap one, or neither.
     ///
     /// # Errors
     ///
@@ -71,9 +72,9 @@ impl NameTickets {
             // membership and the removed keys read below are current.
             self.cluster.tickets().await?;
             let is_barred = self.is_barred(key).map_err(failed)?;
-            // Also add the member keys that the replicated state records for this host name. This node's local table of names
-            // and keys may be outdated: if another machine has taken over the name, the table shows that only after the next
-            // poll.
+            // Also add the public key of each member that the replicated state records under this host name. This node's local
+            // table of names and keys may be outdated. If another machine has taken over the name, the table shows that only
+            // after this node next polls the host names.
             let is_recorded = |key: &PublicKey| {
                 let machine = self.services.replica.reader().machine(key).ok().flatten();
                 machine.is_some_and(|machine| machine.entry.as_ref() == Some(&name))
@@ -88,8 +89,9 @@ impl NameTickets {
         })
     }
 
-    /// Updates this node's on-disk table that maps each host name in `settings` to a public key. `leads` are the keys that were
-    /// found at those host names. A stored key that belongs to a member is kept, unless members have swapped their names.
+    /// Updates this node's on-disk table that maps each host name in `settings` to a public key. `leads` has the public key of
+    /// the node that answered at each host name. If a name's stored key belongs to a cluster member, it is not replaced, unless
+    /// members have swapped their host names.
     ///
     /// # Errors
     ///

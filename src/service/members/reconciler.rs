@@ -38,9 +38,9 @@ mod observation;
 /// Pause between two rounds, in each of which the leader checks whether the membership needs a change.
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long the reconciler waits before it completes an unfinished membership change, because the request that began the change
-/// may still be running. The delay is slightly less than `ROUND_INTERVAL`, so that it has expired by the next round even if that
-/// round begins early.
+/// How long the reconciler waits before it completes a half-finished membership change. The wait is needed because the request
+/// that began the change may still be running. It is slightly less than `ROUND_INTERVAL`, so that it is over by the reconciler's
+/// next round, even if that round begins early.
 const COMPLETION_DELAY: Duration = Duration::from_millis(450);
 
 /// How often the reconciler polls the members while it is idle: no membership change is due, and no member has become responsive
@@ -50,10 +50,11 @@ const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Pause after one of the reconciler's membership changes has failed. It gives changes that operators have requested a chance to run.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
-/// The name under which the reconciler files its findings for `aspen doctor`.
+/// The name under which the reconciler stores the problems (findings) that it detects. `aspen doctor` shows them.
 const SOURCE: &str = "reconciler";
 
-/// A callback that asks the members for their reports, and returns them by node ID. It must finish within a second.
+/// A callback that asks the members for their status reports, and returns them by node ID. A report has a member's settings,
+/// applied index and disk status. The callback must finish within a second.
 pub type Poll = Arc<dyn Fn() -> BoxFuture<'static, BTreeMap<NodeId, Report>> + Send + Sync>;
 
 /// Runs a reconciler (the leader's loop that changes the membership) until this future is dropped. This variant needs no Raft
@@ -81,11 +82,11 @@ struct Tenure {
     term: u64,
     contacts: Contacts,
     applicants: Applicants,
-    /// Set if the last round found nothing to change, so that later rounds can skip polling the members. It holds that round's
-    /// membership log ID, each member's responsiveness, and a deadline. Polling resumes when either of the first two changes, or
-    /// the deadline passes.
+    /// Lets rounds skip polling the members while nothing needs to change. A round that finds nothing to do sets it to the
+    /// membership's log ID, each member's responsiveness, and a deadline. Polling resumes when the membership or a member's
+    /// responsiveness changes, or the deadline passes.
     idle: Option<(Option<LogId>, BTreeMap<NodeId, Contact>, Instant)>,
-    /// The next membership change or leadership transfer to make, and since when it has been due.
+    /// The next membership change or leadership transfer to make, and the time at which it first became due.
     due: Option<(Step, Instant)>,
     /// The first error with which the step in `due` has failed.
     failure: Option<ClusterError>,

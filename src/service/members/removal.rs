@@ -80,8 +80,8 @@ async fn greet_voters_if_leaderless(replica: &Replica) {
     }
 }
 
-/// Connects again, after a pause, to the members `by` that rejected this node, because they may not have known yet that it had
-/// joined. Returns the rejecting members if they are still a majority of the other voters.
+/// Pauses, and then connects again to the members in `by`, which have rejected this node. They may not have known yet that it
+/// had joined. Returns the members that still reject it, if they are a majority of the other voters.
 async fn ask_again(replica: &Replica, by: BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
     tokio::time::sleep(Duration::from_millis(REMOVAL_ASK_AGAIN_AFTER_MS)).await;
     let peers = &replica.peers;

@@ -141,8 +141,8 @@ pub(super) fn status(
     }
 }
 
-/// Whether this node is still waiting to be promoted to voter by a committed membership. It is also true while the node does not
-/// know yet whether it is to become a voter.
+/// Whether this node is due to become a voter, but that promotion is not committed yet. It is also true while the node does not
+/// know yet whether it is due to become a voter.
 pub(super) fn awaits_vote(replica: &Replica) -> bool {
     let (own, committed, applied) = observe::with_metrics(&replica.raft, |metrics| {
         (metrics.id, metrics.committed_membership_config.clone(), metrics.last_applied)
@@ -155,8 +155,9 @@ pub(super) fn awaits_vote(replica: &Replica) -> bool {
     let is_recorded =
         || replica.reader.admitted().is_ok_and(|all| all.iter().any(|(id, it)| *id == own && it.is_member));
     let knows = committed.get_node(&own).is_some() && (applied >= *committed.log_id() || is_recorded());
-    // Check the current membership last. Applying a joint membership clears the pending promotion that the checks before it look
-    // for. In the opposite order, all checks could miss a promotion that happens between them.
+    // Check Raft's newest membership last. Applying the joint membership of a promotion clears the records of the pending
+    // promotion, which the earlier conditions read. In the opposite order, a promotion that happens between two conditions could
+    // be missed by all of them.
     !knows
         || replica.reader.admitted().is_ok_and(|all| all.iter().any(|(id, it)| *id == own && it.wants_vote))
         || replica
@@ -212,8 +213,8 @@ fn state(replica: &Replica, metrics: &Metrics) -> (NodeState, String) {
         }
         Route::Remote(leader) => {
             let (state, detail) = following(replica, metrics, leader);
-            // A node that is replaying its log and has no leader reports "no leader". The exception is just after startup, when
-            // the leader's first message may still be on its way. Then it reports the replay.
+            // Choose between "no leader" and "recovering" for a node that is still replaying its log. Without a leader, it
+            // reports "no leader". The exception is just after startup, when the leader's first message may still be on its way.
             let may_have_leader =
                 state == NodeState::Serving || replica.started_at.elapsed() < silent_after(replica);
             if may_have_leader && !replica.is_recovered() { recovering() } else { (state, detail) }
@@ -225,8 +226,8 @@ fn recovering() -> (NodeState, String) {
     (NodeState::Recovering, "the node is replaying its log after startup".to_owned())
 }
 
-/// The error for a local read on a node that has not caught up with its log since startup: `NoQuorum` if the node has no leader,
-/// and otherwise `Recovering`.
+/// Returns the error for a local read on a node that has not caught up with its log since startup. It is `NoQuorum` if the node
+/// has no leader, and `Recovering` otherwise.
 pub(crate) fn not_recovered(replica: &Replica) -> KvError {
     let (state, reason) = observe::with_metrics(&replica.raft, |metrics| state(replica, metrics));
     if state != NodeState::NoLeader {

@@ -21,7 +21,8 @@ use serde::de::DeserializeOwned;
 
 use super::markers;
 
-// These names must stay stable.
+// The names of the file that records a newly assigned node ID, before and after the old ID's files are moved away. They must
+// stay stable.
 const FILE: &str = "admission";
 const MOVED_FILE: &str = "admission.moved";
 /// The subdirectory to which a machine moves its old data when it gets a new node ID.
@@ -100,8 +101,8 @@ pub fn carry_out<S: DeserializeOwned>(
     let moved = dir.join(MOVED_FILE);
     if let Some(admission) = read::<S>(&**disk, &dir.join(FILE))? {
         if admission.has_data && own_cluster().is_some_and(|own| own != admission.ticket.cluster_id) {
-            // The files belong to a different cluster than the new ID does, because `aspen-node recover` has run on them since
-            // the ID was assigned. Discard the ID.
+            // Discard the newly assigned ID, because the data directory now belongs to another cluster than the one that
+            // assigned it. This means that `aspen-node recover` has run on the directory since then.
             return disk.remove(&dir.join(FILE)).map_err(at(dir));
         }
         if admission.has_data {
@@ -168,7 +169,8 @@ fn set_aside(disk: &dyn Disk, dir: &Path, node_id: NodeId) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether `name` is the file name of a corrupt state file that a repair has renamed and kept.
+/// Whether `name` is the name under which a repair keeps a corrupt state file: the state file's name, followed by `.damaged-`
+/// and a number.
 fn is_corrupt_state(name: &str) -> bool {
     name.strip_prefix(&format!("{STATE_FILE}.damaged-")).is_some_and(|number| number.parse::<u32>().is_ok())
 }

@@ -1,7 +1,8 @@
-//! Replies of any size. An `Answer` holds a response and, if the response is large, the means to read its remaining keys in
-//! chunks while it is sent.
+//! Supports replies of any size. An `Answer` holds a response. If the response is large, the `Answer` also holds readers that
+//! fetch its remaining keys in chunks while it is sent.
 //!
 //! # Invariants
+//!
 //! - All keys of an answer come from the same point in the history, whatever is written or compacted meanwhile.
 //! - Reading one chunk ends within [`limits::REQUEST_TIMEOUT_MS`], and holds a memory reservation for the bytes that it has read.
 
@@ -31,8 +32,8 @@ const CHUNK_BYTES: usize = 256 * 1024;
 /// How many chunks of long replies are read at a time. The limit leaves the remaining reader threads and cores to small requests.
 const LONG_STEPS_MAX_COUNT: usize = 4;
 
-/// The size limit of a reply that is held in memory all at once instead of sent in chunks. Encoded as JSON, such a reply must
-/// fit the client library's limit.
+/// The size limit of a reply that is held in memory all at once instead of sent in chunks. It is chosen so that such a reply,
+/// encoded as JSON, stays within the client library's limit on response size.
 const WHOLE_MAX_BYTES: usize = 32 * 1024 * 1024;
 
 /// The resources that all long replies share to read their keys in chunks: the local replica, the memory pools, and a limit on
@@ -49,7 +50,8 @@ impl Steps {
     }
 }
 
-/// The answer to a read or a write of keys.
+/// The response to a read or a write of keys. A large response is incomplete: its remaining keys are read later, in chunks,
+/// through `missing`.
 pub struct Answer {
     /// For a write, its revision. For a read, the newest revision of the state that was read.
     pub revision: Revision,
@@ -133,10 +135,12 @@ impl Answer {
         Self { revision: found.revision, response: found.response, share, missing, effect: Effect::None }
     }
 
-    /// Reads all missing keys into the response.
+    /// Completes the response, by reading all its remaining keys into memory.
     ///
     /// # Errors
-    /// [`KvError::RangeTooLarge`] above 32 MiB, or less on a small node, and those of [`Keys::next`].
+    ///
+    /// [`KvError::RangeTooLarge`] if those keys take more than 32 MiB, or more than a lower limit on a node with little memory.
+    /// Also the errors of [`Keys::next`].
     pub async fn into_whole(self) -> Result<Self, KvError> {
         let effect = self.effect;
         self.read_missing().await.map_err(|error| effect.blame(error))
@@ -166,8 +170,8 @@ impl Answer {
         Ok(Self { share: ReplyShare::new((self.share, reserved)), ..self })
     }
 
-    /// Reads one page of the missing keys into the response. A page holds up to [`limits::RANGE_MAX_BYTES`], or less on a node
-    /// with little memory. Its first key is included even if it exceeds that limit.
+    /// Reads one page of the remaining keys into the response. A page holds up to [`limits::RANGE_MAX_BYTES`], or less on a node
+    /// with little memory. The page's first key is included even if it exceeds that limit.
     pub(crate) async fn into_page(mut self) -> Result<Self, KvError> {
         let Some((_, mut keys)) = self.missing.pop() else { return Ok(self) };
         let steps = keys.steps.clone();
@@ -239,11 +243,12 @@ impl Keys {
         self.encode_in(reserved, field).await
     }
 
-    /// Like [`Self::next_encoded`], for a caller that keeps this chunk in memory while it reads further chunks. It uses only the
-    /// `spare` memory pool, and never waits for memory. Returns `None` if that pool has too little, or the read needs memory for
-    /// sorting.
+    /// Reads and encodes the next chunk of keys, like [`Self::next_encoded`], for a caller that keeps the chunk in memory while
+    /// it reads further chunks. It takes memory only from the `spare` pool, and never waits for memory. Returns `None` if that
+    /// pool has too little, or the read needs memory for sorting.
     ///
     /// # Errors
+    ///
     /// The disk fails or hangs.
     pub async fn next_to_keep(&mut self, field: u32) -> Result<Option<(Vec<u8>, ReplyShare)>, KvError> {
         match self.steps.replies.spare.try_acquire(self.chunk_bytes()) {
@@ -298,10 +303,11 @@ impl Keys {
         Ok(())
     }
 
-    /// Reserves memory for sorting (a workspace) if the read needs it, and returns the reply's memory reservation.
+    /// Reserves memory for sorting (a workspace) if the read needs it. `reserved` is the reply's memory reservation, of `bytes`
+    /// bytes, and an equal reservation is returned.
     ///
-    /// That reservation, `reserved`, is released first, and its `bytes` are reserved again afterwards. Keeping it could
-    /// deadlock, because reads that hold workspaces may be waiting for reply memory.
+    /// `reserved` is released before waiting for the workspace, and is acquired again afterwards. Keeping it could deadlock,
+    /// because reads that hold workspaces may be waiting for reply memory.
     async fn reserve_workspace_before(&mut self, reserved: Permit, bytes: usize) -> Result<Permit, KvError> {
         if !self.listing().needs_sort_memory() {
             return Ok(reserved);
@@ -354,7 +360,7 @@ impl Keys {
         F: Future<Output = Result<(Box<Listing>, T), KvError>>,
     {
         let Steps { replica, turns, .. } = &*self.steps;
-        // Waiting for a turn needs no timeout, because each read that holds a turn has its own timeout.
+        // Waiting for a permit needs no timeout, because each read that holds a permit has its own timeout.
         let _turn = turns.acquire().await.expect("the semaphore is never closed");
         let listing = self.listing.take().expect("no keys are read after a step has failed");
         let (listing, mapped) = replica.read_in_time(deadline(), step(listing)).await??;

@@ -1,4 +1,5 @@
-//! Past changes and the times of revisions, for clients. Every answer is linearizable, and comes from this node's state.
+//! Answers clients' queries for past changes, and for the times at which revisions were written. Every answer is linearizable,
+//! and comes from this node's state.
 
 use std::sync::Arc;
 
@@ -15,7 +16,8 @@ use super::reply_memory::ReplyMemory;
 use crate::routing::replicated_state::ReplicatedState;
 use crate::{deadline, millis, unreadable, upgrade};
 
-/// The most spans in one reply. A span is the revisions of one second, so this covers almost three hours of constant writes.
+/// Maximum number of spans in one reply about revision times. A span is the range of revisions written in one second, so this
+/// covers almost three hours of constant writes.
 const SPANS_MAX_COUNT: usize = 10_000;
 
 /// The memory that is reserved for the JSON of one span: a second with its first and last revision.

@@ -1,10 +1,11 @@
-//! Limits the memory that requests' decoded operations take, and the memory that replies take. Each of these two budgets is
+//! Limits two kinds of memory: that of the decoded operations in requests, and that of replies. Each of these two budgets is
 //! divided into pools. A reply holds a reservation for its bytes until they are sent.
 //!
-//! The client port's other memory budgets are in the API's admission control. These two are here because only the service knows
-//! how much memory a reply takes, and because the service also serves reads for other members.
+//! The other memory budgets for client requests are in the API's admission control. These two are in the service layer for two
+//! reasons: only it knows how much memory a reply takes, and it also serves reads for other members.
 //!
 //! # Invariants
+//!
 //! A request that holds memory from a pool never waits for more from the same pool. It reserves memory for sorting (a workspace)
 //! before the memory for a large reply.
 
@@ -35,15 +36,16 @@ const WORKSPACE_MAX_BYTES: usize = 64 * 1024 * 1024;
 /// The most memory for the keys of one lease. A gRPC message must stay below 2 GiB.
 const LEASE_KEYS_MAX_BYTES: usize = 1024 * 1024 * 1024;
 
-/// A request that waits for memory fails once its pool has released none for this long. A client that has stopped reading its
-/// reply loses its memory sooner, so it cannot cause this timeout by itself.
+/// A request that waits for memory fails once its pool has released no memory for this long. A client that stops reading its
+/// reply cannot cause this by itself, because a shorter timeout releases that reply's memory.
 const WAIT_MS: u64 = 28_000;
 
 const _: () = assert!(WAIT_MS + limits::REQUEST_TIMEOUT_MS < limits::HTTP_REQUEST_TIMEOUT_MS);
 
 /// The pools into which a node divides its memory for decoded operations and for replies.
 pub struct ReplyMemory {
-    /// Memory for replies that are read at once instead of in chunks. They never wait behind large ones.
+    /// The memory pool for small replies, whose keys are read at once instead of in chunks. It is separate so that they never
+    /// wait behind large replies.
     pub(crate) small: Pool,
     /// Memory for the pages of paginated reads, the chunks of long replies, and write replies that hold all their keys at once.
     pub(crate) large: Pool,
@@ -99,11 +101,12 @@ impl ReplyMemory {
 
     /// Reserves memory for the largest reply that a write may have. It must be called before the write is proposed.
     ///
-    /// Only a write whose reply must hold all returned keys at once needs this: one that returns keys through Aspen's own API,
-    /// or in a cluster of version 1. For other writes it returns `None`. Their keys, if any, can be read from the history while
-    /// the reply is sent.
+    /// Only a write whose reply must hold all returned keys at once needs this. That is a write that returns keys, and that
+    /// either uses Aspen's own API or runs in a cluster of version 1. For other writes, it returns `None`: their keys, if any,
+    /// can be read from the history while the reply is sent.
     ///
     /// # Errors
+    ///
     /// [`KvError::RepliesFull`] if memory stays short.
     pub async fn reserve_for_write(&self, request: &Request) -> Result<Option<Permit>, KvError> {
         match request.reads() && !request.may_defer_keys {

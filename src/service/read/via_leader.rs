@@ -4,8 +4,9 @@
 //! a read is not delayed if the leader's build does not support these requests.
 //!
 //! # Invariants
-//! - The leader reports the users and roles of the state that it read, and this node adopts them before it returns the answer.
-//!   If they have changed, the API checks the permissions again.
+//!
+//! - The leader's reply includes the users and roles of the state that it read. This node starts using them before it returns
+//!   the answer. If they have changed, the API checks the client's permissions again.
 //! - A reply that cannot be completed ends with an error.
 
 use std::pin::pin;
@@ -25,21 +26,24 @@ use tokio::time::Instant;
 use crate::routing::replicated_state::ReplicatedState;
 use crate::{deadline, left, millis};
 
-/// The most `Head` and `Begin` requests in flight to the leader. Each takes one of the connection's 1,024 streams.
+/// Maximum number of `Begin` and `Head` requests in flight to the leader. `Begin` starts a read there, and `Head` fetches only
+/// the current revision, users and roles. Each request takes one of the connection's 1,024 streams.
 const BEGINS_MAX_COUNT: usize = 512;
 
-/// The most `Next` and `Measure` requests in flight to the leader. The limit is low because the chunks of keys share the network
-/// link with the log entries that this node needs to catch up.
+/// Maximum number of `Next` and `Measure` requests in flight to the leader. They fetch a read's next chunk of keys, or the size
+/// of its remaining keys. The limit is low because the chunks share the network link with the log entries that this node needs
+/// to catch up.
 const STEPS_MAX_COUNT: usize = 8;
 
-/// The timeout of a `Next` or `Measure` request. The leader may wait for memory, and one key can have 10 MiB.
+/// The timeout of a request to the leader for a read's next chunk of keys (`Next`) or for their size (`Measure`). It is long
+/// because the leader may have to wait for memory, and one key can have 10 MiB.
 const STEP_TIMEOUT_MS: u64 = 30_000;
 
-/// Pause before the leader is asked again.
+/// Pause before a lagging member retries a read request to the leader that got no usable answer.
 const RETRY_INTERVAL_MS: u64 = 200;
 
-/// If this node's state is older than this, the node asks the leader for the current users and roles. This is also the pause
-/// between two checks of the state's age.
+/// If this node's state was last known to be current more than this long ago, the node asks the leader for the current users and
+/// roles. This is also the interval at which it checks that.
 const AUTH_REFRESH_MS: u64 = 2_000;
 
 /// Capacity of the queue of cursors that this node is yet to close on the leader. If the queue is full, a cursor is left to
@@ -98,7 +102,8 @@ impl LeaderReads {
         })
     }
 
-    /// The highest revision that this node has returned to a client. It is `None` if this node has already applied that revision.
+    /// The highest revision that this node has returned to a client, if this node has not applied that revision yet, and
+    /// otherwise `None`. A lagging node can return such a revision by passing on the leader's reply.
     pub fn returned_but_unapplied(&self) -> Option<Revision> {
         self.state.lag.returned_but_unapplied()
     }

@@ -29,14 +29,15 @@ impl ChainProgress {
         *self.lock()
     }
 
-    /// Records a backup writer's report, received at `now_ms`, that its continuous backup can be restored up to the time `now_ms
-    /// - behind_ms`.
+    /// Records a backup writer's report of how far its continuous backup can be restored. The report was received at `now_ms`,
+    /// and says that the backup can be restored up to `behind_ms` before that time.
     pub fn note(&self, now_ms: u64, behind_ms: u64) {
         let arrived_ms = self.last().map_or(now_ms, |last| now_ms.max(last.arrived_ms.saturating_add(1)));
         self.merge(Some(ChainReport { arrived_ms, restorable_ms: now_ms.saturating_sub(behind_ms) }));
     }
 
-    /// Replaces the known report if `report` has a later arrival time, and updates the metric of the restorable time.
+    /// Keeps the later of two backup progress reports, the stored one and `report`, judged by arrival time. Then updates the
+    /// metric that shows up to which time the continuous backup can be restored.
     pub fn merge(&self, report: Option<ChainReport>) {
         let mut last = self.lock();
         *last = report.max(*last);

@@ -1,14 +1,15 @@
 //! A cache of the members' status reports, with one row for each member.
 //!
-//! A reader passes the maximum age that it accepts. If a row is older, the reader waits for a call, which is a new request for
-//! that member's report. One task, the poller in the crate `cluster`, makes all calls. Services that run without actors have no
-//! poller, so they must not wait for new reports.
+//! A reader passes the maximum age that it accepts. If a row is older, the reader waits for a new request for that member's
+//! report (a `Call`). One task, the poller in the crate `cluster`, sends all such requests. Services that run without actors
+//! have no poller, so they must not wait for new reports.
 //!
 //! # Invariants
-//! - The age of a row counts from the start of the call that filled it. A reader that demands an age of zero gets only results
-//!   of calls that began after it asked.
-//! - A call never waits for another, so an unresponsive member delays a reader by one timeout at most.
-//! - The outcome of a call never replaces that of a later one.
+//!
+//! - The age of a row counts from the start of the request that filled it. A reader that demands an age of zero gets only
+//!   results of requests that began after it asked.
+//! - A request never waits for another, so an unresponsive member delays a reader by one timeout at most.
+//! - The outcome of a request never replaces that of a later one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -55,10 +56,10 @@ pub struct Reported {
     pub answers: bool,
     /// The name that the member reported for itself, which may be empty.
     pub name: String,
-    /// The member's settings and timer for the downgrade window, the time after an upgrade in which the old build can still
-    /// return. They decide when the cluster version may rise.
+    /// The member's settings and timer for the downgrade window, which is the period after an upgrade in which the old build can
+    /// still be reinstalled. They decide when the cluster version may rise.
     pub downgrade: Option<RollbackTerms>,
-    /// The client URLs that it advertises.
+    /// The URLs that the member advertises to clients.
     pub client_urls: Vec<String>,
     /// When the report arrived, and the member's clock reading in it, in milliseconds since 1970. It is `None` if the member
     /// runs an early release, which does not report its clock.
@@ -131,13 +132,13 @@ impl Reports {
         }
     }
 
-    /// Returns each member's report, or the reason why there is none. It first asks a member again if the last request to it
-    /// began at least `max_age` ago.
+    /// Returns each member's status report, or the reason why there is none. A cached result is used if it was requested less
+    /// than `max_age` ago. Otherwise, this asks the member again, and waits for the outcome.
     pub async fn views(&self, max_age: Duration) -> Vec<NodeView> {
         self.answers(max_age).await.into_iter().map(|(view, _)| view).collect()
     }
 
-    /// Like [`Self::views`], with the offset of each member's clock.
+    /// Returns each member's status report like [`Self::views`], paired with the offset of that member's clock.
     pub async fn answers(&self, max_age: Duration) -> Vec<Answer> {
         let calls = self.demand(|row| Some(row.demand(max_age)));
         self.await_ends(&calls).await;
@@ -223,8 +224,9 @@ impl Reports {
         });
     }
 
-    /// Collects the requests for reports that the caller wants to wait for, and wakes the polling task if a request is due.
-    /// `call_of` gets each member's row, and returns the request's sequence number, or `None` to skip that member.
+    /// Selects the report requests that the caller wants to wait for, and wakes the polling task if any request is due.
+    /// `call_of` is called with each member's row. It returns the sequence number of the request to wait for, or `None` to skip
+    /// that member.
     ///
     /// This also adds rows for new members, and drops the rows of nodes that left more than `DEPARTED_KEPT` ago.
     fn demand(&self, call_of: impl Fn(&mut Row) -> Option<u64>) -> Vec<Call> {

@@ -7,7 +7,8 @@ tokio::task_local! {
     static ABANDONED: ();
 }
 
-/// Runs the rest of a request whose caller has gone. The request fails if it would need a new attempt to reach the leader.
+/// Drives `rest`, the unfinished future of a request whose caller has gone, to its end. An attempt that was already sent to the
+/// leader still gets its reply, but the request fails instead of making a new attempt.
 pub async fn finish_abandoned(rest: impl Future) {
     ABANDONED.scope((), rest).await;
 }

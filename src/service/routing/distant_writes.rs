@@ -21,7 +21,8 @@ use tokio::sync::mpsc;
 
 use crate::replica::Replica;
 
-/// Counts the writes that a follower has answered from its own state.
+/// The name of the metric that counts the writes that a follower has answered from its own state, without waiting for the
+/// leader's reply.
 pub(crate) const ANSWERED_TOTAL: &str = "aspen_raft_follower_answered_writes_total";
 
 /// A follower counts as distant if its round trip to the leader takes at least this long. Only distant followers commit their
@@ -103,12 +104,13 @@ impl DistantWrites {
     /// Makes this leader notify the other voters of each flush of its log, until the returned guard is dropped.
     pub(crate) fn announce(&self) -> Announcing<'_> {
         self.held.fetch_add(1, Ordering::Relaxed);
-        // If the channel is full, the task will wake anyway.
+        // Wake the task that sends the notifications. Ignore a full channel, because the task then has a wake-up pending already.
         self.wake_announcer.try_send(()).ok();
         Announcing(&self.held)
     }
 
-    /// Passes the last entry that the leader has flushed to the task that commits on this follower.
+    /// Handles the leader's notification that it has flushed its log up to `entry`. Queues it for the background task that lets
+    /// this follower commit entries by itself. If the queue is full, the notification is dropped.
     pub(crate) fn leader_flushed(&self, entry: LogId) {
         self.announcements.try_send(entry).ok();
     }

@@ -14,8 +14,9 @@ use crate::replica::Replica;
 /// if a packet is lost between sites. In the simulation it is short, so that many reads go through the leader.
 const APPLY_WAIT_MS: u64 = if cfg!(madsim) { 3 } else { 250 };
 
-/// Extra time that a stale read waits for a new leader, once the old leader counts as lost. A stale read waits only if this node
-/// has not yet applied the newest revision that its clients have seen. After this time, the read may return an older state.
+/// How much longer a stale read waits for a new leader after the old leader counts as lost. This applies only if this node has
+/// not yet applied the newest revision that its clients have seen. After this time, the read stops waiting, and may return an
+/// older state.
 const ELECTION_WAIT_MS: u64 = 1_000;
 
 /// The longest that a stale read waits for this node to catch up while no leader is heard. The limit holds even with a long
@@ -80,12 +81,14 @@ impl Lag {
         is_applied
     }
 
-    /// Notes a revision that a client is about to get from the leader.
+    /// Records that a client is about to get a reply from the leader at `revision`, which this node may not have applied yet.
+    /// Only the highest such revision is kept.
     pub(crate) fn note_returned(&self, revision: Revision) {
         self.shown.fetch_max(revision.0, Ordering::AcqRel);
     }
 
-    /// The highest revision that this node has returned to a client. It is `None` if this node has already applied that revision.
+    /// The highest revision that this node has returned to a client, if this node has not applied that revision yet, and
+    /// otherwise `None`. A lagging node can return such a revision by passing on the leader's reply.
     pub(crate) fn returned_but_unapplied(&self) -> Option<Revision> {
         Some(Revision(self.shown.load(Ordering::Acquire)))
             .filter(|shown| *shown > self.replica.reader.revision())
@@ -130,8 +133,8 @@ impl Lag {
     }
 
     /// Whether this node has caught up with the leader at least once since it started. If so, its state includes every revision
-    /// that it returned to clients before the restart, because those were committed by then. The highest such revision is not
-    /// stored on disk, so it cannot be checked directly.
+    /// that it returned to clients before the restart, because those revisions were already committed. The node cannot check
+    /// that directly, because it does not store on disk which revisions it has returned.
     pub(crate) fn has_caught_up_since_start(&self) -> bool {
         let Replica { reader, consensus, started_at, .. } = &*self.replica;
         self.has_caught_up.load(Ordering::Acquire)

@@ -1,11 +1,12 @@
 //! Decides in which heartbeat intervals a follower polls its leader.
 //!
-//! A poll returns the leader's view: when a majority last confirmed the leader, and each member's progress. Heartbeats carry
-//! that view too, but a poll returns one that is up to one interval newer, and also measures the round trip. Only writes and
-//! stale reads benefit from this, so an idle follower skips polls.
+//! A poll returns the leader's status (its view): when a majority last confirmed the leader, and each member's progress.
+//! Heartbeats carry that status too. But a poll's copy is up to one interval newer, and a poll also measures the round-trip
+//! time. Only writes and stale reads benefit from this, so an idle follower skips polls.
 //!
 //! # Invariants
-//! A poll is skipped only if the last heartbeat was on time and carried a view.
+//!
+//! A poll is skipped only if the last heartbeat was on time and carried the leader's status.
 
 use std::time::Duration;
 

@@ -67,8 +67,9 @@ impl ReplicatedState {
         Ok(self.run_at_index(&mut request, until).await?.1)
     }
 
-    /// Like [`Self::run`], but also returns the write's log index. It sets the fields of `request` as they are logged, such as
-    /// the timestamp and the nonce. Only the values differ, because they stay uncompressed in `request`.
+    /// Runs a write through the leader like [`Self::run`], and also returns the write's log index. It fills in fields of
+    /// `request`, such as the timestamp and the nonce. Afterwards `request` equals the logged request, except that its values
+    /// stay uncompressed.
     pub(crate) async fn run_at_index(
         &self,
         request: &mut Request,
@@ -192,14 +193,16 @@ impl ReplicatedState {
         if self.replica.ensure_version(needed).is_ok() {
             return Ok(());
         }
-        // This node may lag behind the one that raised the version.
+        // Catch up before refusing the request, because the cluster version may have been raised in an entry that this node has
+        // not applied yet.
         Box::pin(self.await_linearizable(until)).await?;
         Box::pin(upgrade::await_first_version(&self.replica)).await;
         self.replica.ensure_version(needed)
     }
 }
 
-/// Whether the simulation has injected the bug that answers a linearizable read like a stale one.
+/// Whether linearizable reads skip confirming with the leader, and so behave like stale reads. It is true only if the simulation
+/// has injected that bug.
 fn skips_confirmation() -> bool {
     #[cfg(madsim)]
     if aspen_store::testing::planted::has(aspen_store::testing::planted::Bug::StaleReadAsLinearizable) {

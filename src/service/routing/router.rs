@@ -60,8 +60,8 @@ impl Router {
         }
     }
 
-    /// Serves a request on this node, which leads. A control call, such as a membership change, still goes through this node's
-    /// control actor, like the control calls from other members.
+    /// Serves a request on this node, which is the leader. A control call, such as a membership change, is not served directly.
+    /// It goes through this node's control actor, just as control calls from other members do.
     pub(crate) async fn lead(&self, request: &ForwardRequest, bound_ms: u64) -> Attempt<ForwardReply> {
         let Some(control) = self.control_for(request) else {
             return self.serve_here(request.clone(), bound_ms).await;
@@ -88,8 +88,9 @@ impl Router {
         // changes.
         let deposed = async {
             consensus.deposed(raft, leader).await;
-            // If a leader was heard recently, the old leader may be alive and have transferred the leadership, so it may still
-            // answer. A request that cannot be sent again would fail without that answer, so it waits a little longer.
+            // If some leader was heard recently, the old leader may have transferred the leadership instead of dying, so it may
+            // still answer. A request that cannot be retried would fail without that answer, so wait one more election timeout
+            // for it.
             let timeout = Duration::from_millis(timings.election_timeout_min_ms);
             if !repeatable && consensus.last_heard().is_some_and(|silent| silent < timeout) {
                 tokio::time::sleep(timeout).await;

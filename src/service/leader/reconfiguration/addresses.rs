@@ -1,7 +1,7 @@
 //! Keeps the node addresses in the Raft membership up to date while this node leads.
 //!
-//! Running nodes exchange their addresses directly. The addresses in the membership are for those that have missed that
-//! exchange: a joining node, a node that has lost its list of peers, a client that looks for the leader, or an operator.
+//! Running nodes exchange their addresses directly. The addresses in the membership are needed only outside that exchange: by a
+//! joining node, a node that has lost its list of peers, a client that looks for the leader, or an operator.
 //!
 //! # Invariants
 //!

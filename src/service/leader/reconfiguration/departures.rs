@@ -3,8 +3,9 @@
 //! Such a departure record names the leaving member and, for a replacement, its successor.
 //!
 //! # Invariants
-//! - A record has no effect until the leaving member is no longer a voter, or its successor has become a member. An unrelated
-//!   request that demotes the leaving member or adds the successor deletes the record first.
+//! - A record takes effect only once the leaving member is no longer a voter, or its successor has become a member.
+//! - An unrelated request must not make a record take effect. So a request that demotes the leaving member or adds the successor
+//!   for another reason deletes the record first.
 //! - A request that is refused leaves the records as they were.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -40,7 +40,7 @@ pub(crate) struct Admissions {
 }
 
 impl Admissions {
-    /// Issues a ticket whose secret has this hash.
+    /// Issues a join ticket that admits `uses` nodes and expires after `ttl_ms`. `hash` is the hash of the ticket's secret.
     pub(crate) async fn issue_ticket(
         &self,
         hash: SecretHash,

@@ -1,9 +1,10 @@
 //! The leader's records of the cluster's machines, each identified by its public key.
 //!
-//! From cluster version 4 on, the records are in the replicated state. Below version 4 the leader keeps them in memory, and the
-//! state records only which machines the leader removes automatically (`AutomaticRemoval`).
+//! From cluster version 4 on, the records are in the replicated state. Below version 4, the leader keeps them in memory. The
+//! replicated state then records only which machines the leader has removed automatically (`AutomaticRemoval`).
 //!
-//! An automatically removed machine is called released: it may join again with its key. After any other removal, the key is refused.
+//! A machine that the leader has removed automatically is called released, and may join again with the same public key. After
+//! any other removal, that key is refused.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::MutexGuard;
@@ -57,10 +58,11 @@ impl Admissions {
         self.record_machines(machines).await
     }
 
-    /// Revokes the records that would let `members` rejoin after an automatic removal. This has two effects:
+    /// Withdraws any permission for `members` to rejoin the cluster, which the leader grants when it removes a member
+    /// automatically. This has two effects:
     ///
-    /// - When an operator removes a member, its key is locked out, even if the leader had already begun to remove that member
-    ///   automatically.
+    /// - When an operator removes a member, its public key is locked out, even if the leader had already begun to remove that
+    ///   member automatically.
     /// - When an operator demotes a voter, the leader does not automatically undo the demotion.
     pub(super) async fn bar(&self, members: &BTreeSet<NodeId>) -> Result<(), ClusterError> {
         let membership =

@@ -1,8 +1,8 @@
 //! Raises the cluster version on the leader, when that is due or an operator finalizes the upgrade.
 //!
 //! # Invariants
-//! Raising the version ends the downgrade window, in which members can still return to their old build. The leader polls all
-//! members again before it does so. The log entry that raises the version also carries the audit record.
+//! Raising the version ends the downgrade window, in which members can still return to their old build. So the leader polls all
+//! members again before it raises the version. The log entry that raises the version also carries the audit record.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,8 +22,8 @@ use crate::audit_line;
 use crate::replica::Replica;
 use crate::upgrade::Upgrade;
 
-/// How long `finalize` waits for all members to report. This is enough even for a member that has just started: it can be asked
-/// within a second, once its control actor has connected.
+/// How long `finalize` waits for all members to send their status reports. This is enough even for a member that has just
+/// started, because such a member can be polled within a second.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 const ANSWER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -81,7 +81,7 @@ pub(super) async fn finalize(admissions: &Admissions) -> Result<FinalizedForm, C
 }
 
 /// Asks all members for fresh status reports. Returns an empty map if this node has no downgrade settings (`rollback`), as in
-/// the simulation. In that case no task is running that could poll the members.
+/// the simulation, because no task that polls the members is running then.
 pub(super) async fn poll_members(replica: &Replica) -> BTreeMap<NodeId, Report> {
     if replica.declarations.own().rollback.is_none() {
         return BTreeMap::new();

@@ -77,8 +77,8 @@ pub fn keep_time(services: Services, metadata: Metadata) -> BoxFuture<'static, (
     })
 }
 
-/// Advances this member's timer for the downgrade window, and merges the other members' timers into it. Publishes the result in
-/// this node's reports, and returns it.
+/// Advances this member's timer for the downgrade window (the time after an upgrade in which members can return to the old
+/// build). Merges the other members' timers into it, publishes the result in this node's status reports, and returns it.
 async fn tick(services: &Services, counted_at: &mut Option<Instant>) -> Result<WindowTimer, KvError> {
     let Services { replica, state, .. } = services;
     let before = counted_at.take();

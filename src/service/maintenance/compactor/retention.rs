@@ -7,8 +7,8 @@
 //! # Invariants
 //!
 //! - Unless a disk is short of space, a revision stays readable for `min_age` after it stopped being the newest one.
-//! - History older than `min_age` is compacted in two cases: the whole history exceeds `HISTORY_DEFAULT_REVISIONS` by a tenth,
-//!   or the part older than `min_age` exceeds `OLD_MAX_BYTES` by a tenth.
+//! - History older than `min_age` is compacted if its own size exceeds `OLD_MAX_BYTES` by a tenth. It is also compacted if the
+//!   entire history exceeds `HISTORY_DEFAULT_REVISIONS` revisions by a tenth.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -93,7 +93,9 @@ impl Retention {
         revision > self.old
     }
 
-    /// The revision to compact at now, if any. `measure` is [`aspen_store::state::StateReader::measure_history`].
+    /// Returns the revision at which the history should be compacted now, or `None` if it is within its limits on revisions and
+    /// bytes. History younger than `min_age` is compacted only if a disk is short of space, which `short_disk_reserve`
+    /// indicates. `measure` measures the history's size, and is [`aspen_store::state::StateReader::measure_history`].
     pub(super) async fn due<E, F: Future<Output = Result<(HistoryCursor, u64), E>>>(
         &mut self,
         extent: Extent,
@@ -105,13 +107,13 @@ impl Retention {
         // Do not measure the size of revisions that the limit on the number of revisions discards anyway.
         let start = HistoryCursor::after(by_count.max(extent.compacted));
         let end = HistoryCursor::after(limit);
-        // Reuse the sizes from earlier checks only if their measuring stopped between `start` and `end`. It may have stopped
-        // elsewhere: for example, while a disk was short of space, it went past `end` into recent history.
+        // Reuse the sizes measured in earlier checks only if that measurement stopped between `start` and `end`. It can lie
+        // outside: for example, while a disk was short of space, recent history after `end` was measured too.
         let sizes = self.sizes.take().filter(|sizes| (start..=end).contains(&sizes.measured));
         let sizes = self.sizes.insert(sizes.unwrap_or_else(|| Sizes::starting_at(start)));
         sizes.forget_up_to(start.revision());
-        // Measure for one check interval at most. A long history takes several checks, and each compacts by what has been
-        // measured so far.
+        // Measure the history's size for at most one check interval. Measuring a long history takes several checks, and each
+        // check decides what to compact from the sizes measured so far.
         let until = Instant::now() + Duration::from_millis(CHECK_INTERVAL_MS);
         while sizes.measured < end && Instant::now() < until {
             let (cursor, bytes) = measure(sizes.measured, limit).await?;

@@ -66,7 +66,7 @@ async fn abort(services: &Services, idle: StagedRestore, timeout: Duration) -> R
     Ok(())
 }
 
-/// How long a restore has been unchanged.
+/// Tracks how long the restore in progress has been idle, that is, has uploaded no new data.
 #[derive(Default)]
 struct Idle {
     seen: Option<StagedRestore>,

@@ -1,7 +1,12 @@
-//! Returns this node's unused disk space to the file system on request. It frees compacted history, free pages of the state's
-//! file, the previous snapshot, and the log entries that a new snapshot covers. Reads and writes go on meanwhile.
+//! Returns this node's unused disk space to the file system on request. Reads and writes go on meanwhile. It frees:
+//!
+//! - compacted history;
+//! - free pages of the state file;
+//! - the previous snapshot;
+//! - the log entries that a new snapshot covers.
 //!
 //! # Invariants
+//!
 //! - A defragmentation succeeds only after the smaller state file has replaced the old one.
 //! - A leader keeps the log entries that a member still lacks.
 //! - A defragmentation has no overall timeout, but fails once a write to the disk hangs.
@@ -34,8 +39,8 @@ const BUSY_RETRY_MS: u64 = 1_000;
 /// defers a snapshot for which the disk has no space.
 const SNAPSHOT_MIN_TIMEOUT_MS: u64 = 60_000;
 
-/// The snapshot's timeout grows by a millisecond for this many bytes of state. That is 1 MB a second, which
-/// is slower than any working disk.
+/// The assumed speed of making a snapshot, in bytes of state per millisecond. It determines how much time a large state adds to
+/// `SNAPSHOT_MIN_TIMEOUT_MS`. The value is 1 MB a second, which is slower than any working disk.
 const SNAPSHOT_BYTES_PER_MS: u64 = 1_000;
 
 /// How long a defragmentation waits for Raft to purge the log. The wait is limited because Raft defers the purge of entries that
@@ -99,7 +104,8 @@ impl Defragmenter {
         }
     }
 
-    /// Waits until this node has deleted the compacted history. It needs no quorum if nothing is left to delete.
+    /// Deletes any remaining compacted history, by proposing log entries, and waits until this node has applied them. It needs
+    /// no quorum if nothing is left to delete.
     async fn purge_here(&self) -> Result<(), KvError> {
         // Catch up with the leader first, because another member may just have acknowledged a compaction that this node has not
         // applied yet.
@@ -164,8 +170,8 @@ fn snapshot_index(metrics: &Metrics) -> Option<u64> {
     metrics.snapshot.as_ref().map(|last| last.index())
 }
 
-/// Returns the highest log index that may be purged. It is the snapshot's last index, or on a leader the last index that all
-/// members have, if that is lower.
+/// Returns the highest log index that may be purged, which is the snapshot's last index. On a leader, the result is also capped
+/// at the highest index that all members have replicated.
 fn purgeable_index(metrics: &Metrics) -> Option<u64> {
     let matched = metrics.replication.iter().flat_map(|members| members.values());
     matched.map(|last| last.as_ref().map(|last| last.index())).fold(snapshot_index(metrics), Ord::min)

@@ -123,7 +123,8 @@ impl Watch {
         Some(std::mem::replace(&mut self.last, state)).filter(|before| *before != state)
     }
 
-    /// Whether this node may stand for election.
+    /// Decides whether this node may stand for election. A node that was removed, or whose disk hangs, may not. With any other
+    /// disk problem, it may only after the cluster has had no leader for a while.
     fn fitness(&self, services: &Services, status: &DiskStatus, now: Instant) -> Fitness {
         let replica = &services.replica;
         let leaderless = replica.consensus.last_heard().unwrap_or(now - self.started);
@@ -158,7 +159,7 @@ impl Watch {
         let bound = Duration::from_millis(DISK_WATCH_INTERVAL_MS);
         match tokio::time::timeout(bound, trigger.transfer_leader(successor)).await {
             Ok(Ok(())) => {}
-            // Raft has stopped, and its actor reports why.
+            // The transfer failed because Raft has stopped. A debug message is enough, because the Raft actor reports the cause.
             Ok(Err(fatal)) => tracing::debug!("the leadership transfer failed: {fatal}"),
             Err(_) => {
                 tracing::warn!("Raft did not accept the leadership transfer within {} ms", bound.as_millis());
@@ -216,7 +217,8 @@ fn log_state_change(own: NodeId, medium: &str, before: DiskState, status: &DiskS
         DiskState::Slow => tracing::warn!(
             "slow disk on node {own}: an fsync has been in progress for {sync_ms} ms. Check the disk's health and what else uses it"
         ),
-        // The stalled fsync has already ended, between two checks, so `sync_ms` is not its duration.
+        // The stalled fsync has already ended, between two checks. `sync_ms` is therefore not its duration, and is left out of
+        // the message.
         DiskState::Stalled if sync_ms < SYNC_STALLED_MS => tracing::error!(
             "the disk of node {own} is stalled (an fsync took more than {SYNC_STALLED_MS} ms): the node avoids the leadership for a while. Check the disk's health"
         ),

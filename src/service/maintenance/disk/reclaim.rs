@@ -25,8 +25,8 @@ use crate::replica::Replica;
 /// takes longer, the next attempt does that purge.
 const RECLAIM_SNAPSHOT_WAIT_MS: u64 = 10_000;
 
-/// Pause after an attempt to free space, as a multiple of the time that the attempt took. An attempt reads
-/// all of the state, and other requests need the disk.
+/// Pause after an attempt to free disk space, as a multiple of the time that the attempt took. An attempt reads the entire
+/// state, so the pause leaves disk time for other requests.
 const RECLAIM_PAUSE_FACTOR: u32 = 4;
 
 /// Frees disk space whenever the disk is full, by purging the log and defragmenting the state. Runs until this future is dropped.
@@ -74,7 +74,7 @@ async fn free_space(replica: &Replica) {
     {
         return;
     }
-    // A snapshot that does not fit on the disk would be deferred, so waiting for it is pointless.
+    // Give up if the disk has no space for a new snapshot. Raft would defer such a snapshot, so waiting for it is pointless.
     if let Err(reason) = replica.reader.ensure_space_for_snapshot().await {
         tracing::debug!("no snapshot is made to shorten the log: {reason}");
         return;

@@ -29,16 +29,17 @@ const TICKET_TTL_MS: u64 = 60_000;
 #[derive(Default)]
 pub(super) struct Applicants {
     waiting: BTreeMap<PublicKey, (Finding, Instant)>,
-    /// The node IDs that appear in the configured member lists but were never assigned. The replicated state records only the
-    /// highest assigned ID. Machines join in any order, so lower IDs may still be free, and this set remembers them.
+    /// The node IDs that appear in the configured member lists but were never assigned. This set is needed because the
+    /// replicated state records only the highest assigned ID. Machines join in any order, so lower IDs may still be free.
     unused: BTreeSet<NodeId>,
     /// The nodes that this leader has admitted because the configured member lists named them. See [`View::admitted_by_list`].
     pub by_list: BTreeSet<NodeId>,
 }
 
 impl Applicants {
-    /// Answers the requests for node IDs that can be decided now, and queues the others for the next round. Returns the
-    /// membership change that the first queued request needs first, such as the removal of the machine's old ID.
+    /// Answers the machines' requests for node IDs in `pending`. A request that needs a membership change first, such as the
+    /// removal of the machine's old ID, is queued again for the next round. Returns the change that the first such request
+    /// needs.
     pub async fn decide(
         &mut self,
         services: &Services,
