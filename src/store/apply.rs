@@ -1,17 +1,17 @@
-//! Applies requests to the tables, deterministically. The result depends only on the tables, the request, and
-//! limits that change with the cluster's version. So every replica ends with the same rows, however requests
-//! are batched.
+//! Applies requests to the state's tables, deterministically. The result depends only on the tables, the request, and limits
+//! that change with the cluster's version. So every replica ends with the same rows, however requests are batched.
 //!
-//! This code must never use a clock, randomness, or anything else that replicas do not share. Members run
-//! different builds during an upgrade. So a change of its behaviour or its limits needs a new cluster
-//! version, and the old behaviour stays until the cluster has that version.
+//! This code must never use a clock, randomness, or anything else that replicas do not share. Members run different builds
+//! during an upgrade. So a change of this code's behaviour or limits needs a new cluster version, and the old behaviour stays
+//! until the cluster has that version.
 //!
 //! A write that exceeds a limit is refused, and all of its changes are undone.
 //!
 //! # Invariants
-//! - The revision grows by one with a request that changes a key; each change of a key has its own number inside the
-//!   revision, and one row.
-//! - A write deletes, returns and looks at a bounded number of keys and bytes, in all its operations together.
+//!
+//! - A request that changes any key raises the revision by one. Each change of a key has its own number within that revision,
+//!   and is stored as one row.
+//! - The keys and bytes that a write deletes, returns and examines are limited. The limits apply to all its operations together.
 
 use aspen_model::request::Op;
 use aspen_model::{AuthError, CompactionResponse, KvError, Reply, Request, reply};
@@ -52,9 +52,10 @@ pub(crate) use sessions::Seen;
 
 /// A restore gives its keys a revision this far above the store's or the backup's revision, whichever is higher.
 ///
-/// No revision that a client has seen may be used again. A gap is needed because the backup's cluster kept writing after the
-/// backup was made, and this store keeps writing until the restore is committed. A billion revisions last for days at any write
-/// rate, yet use only a millionth of the integers that every JSON parser reads exactly.
+/// The gap prevents reusing a revision that a client has seen. Clients may have seen higher revisions than those two: the
+/// backup's cluster kept writing after the backup was made, and this store keeps writing until the restore is committed. A
+/// billion revisions last for days at any write rate. Yet they are only a millionth of the integer range that every JSON parser
+/// reads exactly.
 pub(crate) const RESTORE_REVISION_GAP: u64 = 1_000_000_000;
 
 /// The most changes that one purge request deletes from the compacted history. The leader sends as many requests as are needed.
@@ -90,13 +91,13 @@ pub(crate) enum Failure {
     /// The request is refused. Every replica computes the same error for the client.
     #[error(transparent)]
     Refused(#[from] KvError),
-    /// The store is broken.
+    /// This node's state could not be read or changed. Unlike a refusal, this is a local fault, not a result that all replicas share.
     #[error(transparent)]
     Broken(#[from] StateError),
 }
 
 impl<'t> Applier<'t> {
-    /// Starts from the current state of `tables`.
+    /// Creates an applier that continues from the current contents of `tables`, and loads their revisions and counters.
     pub(crate) fn begin(tables: &'t mut TableWriter) -> Result<Self, StateError> {
         let head = Head::load(tables)?;
         Ok(Self { tables, head, leases: Vec::new(), members: None, original_bytes: 0 })
@@ -172,8 +173,8 @@ impl<'t> Applier<'t> {
                 let max_bytes = if request.follows_version_2 { COMPACT_STEP_MAX_BYTES } else { usize::MAX };
                 self.purge(max_bytes).map(reply::Outcome::HistoryPurge).map_err(Failure::from)
             }
-            // Fail before a restore step begins if this caller must not block on the disk. The step may replace tables, so it
-            // could not be undone if it needed the disk halfway through.
+            // Fail before a restore step begins if `tables` is limited to memory, because the caller must not block on the disk.
+            // A restore step may replace tables, so it could not be undone if it needed the disk halfway through.
             Op::Restore(_) if !self.tables.has_disk() => return Err(StateError::NotInMemory),
             Op::Restore(step) => return self.restore(step, request),
             Op::LeaseGrant(grant) => self.grant_lease(grant).map(reply::Outcome::LeaseGrant),

@@ -154,7 +154,7 @@ impl Metadata {
     ///
     /// # Errors
     ///
-    /// The directory belongs to another node or key, has no node ID yet, has a newer format, or is corrupt.
+    /// The directory has a different node ID or public key, has no node ID yet, has a newer format, or is corrupt.
     pub fn open(dir: &Path, node_id: Option<NodeId>, public_key: PublicKey) -> Result<Self, MetadataError> {
         Self::open_on(&RealDisk, dir, node_id, public_key)
     }
@@ -183,7 +183,7 @@ impl Metadata {
         Ok(Self(inner))
     }
 
-    /// Opens existing metadata without checking its node ID or key.
+    /// Opens existing metadata without checking its node ID or public key.
     pub(super) fn open_existing(dir: &Path) -> Result<Self, MetadataError> {
         let path = dir.join(METADATA_FILE);
         if !path.exists() {
@@ -195,7 +195,7 @@ impl Metadata {
     /// Opens or creates the metadata of a data directory. A new directory has no node ID until a cluster assigns one.
     ///
     /// # Errors
-    /// The directory belongs to another key, has a newer format, or is corrupt.
+    /// The directory belongs to a node with another public key, has a newer format, or is corrupt.
     pub fn open_unnamed(disk: &dyn Disk, dir: &Path, public_key: PublicKey) -> Result<Self, MetadataError> {
         let Self(inner) = open_file(disk, dir, Some((UNNAMED, public_key)))?;
         if inner.public_key != public_key {
@@ -238,9 +238,10 @@ impl Metadata {
         self.assign((node_id, incarnation), cluster_id, members, &roster)
     }
 
-    /// Durably stores the node ID and `roster` of a node that is one of a new cluster's initial members. The other initial
-    /// members in `roster` are stored as its peers. Panics if the directory already has a node ID. This consumes the handle, so
-    /// the caller must reopen the metadata.
+    /// Durably stores this node's ID and `roster`, if this node is one of a new cluster's initial members. `roster` records the
+    /// members that the setting `initial_cluster` names. The other initial members in it are also stored as this node's peers.
+    ///
+    /// Panics if the directory already has a node ID. This consumes the handle, so the caller must reopen the metadata.
     ///
     /// # Errors
     ///
@@ -277,7 +278,7 @@ impl Metadata {
         Ok(())
     }
 
-    /// Reads the metadata from an open database without checking its node ID or key.
+    /// Reads the metadata from an open database without checking its node ID or public key.
     pub(super) fn inspect(path: &Path, database: Database) -> Result<Self, MetadataError> {
         let stored =
             Stored { table: guarded(path, || Ok(database.begin_read()?.open_table(METADATA)?))?, path };
@@ -467,7 +468,7 @@ impl Metadata {
         self.lock().peers.clone()
     }
 
-    /// The stored keys of all past and present members.
+    /// The stored public keys of the cluster's past and present members.
     pub fn once_members(&self) -> Vec<PublicKey> {
         self.lock().once_members.clone()
     }
@@ -590,8 +591,8 @@ pub(super) fn raise_format(disk: &dyn Disk, dir: &Path) -> Result<(), MetadataEr
     open_file(disk, dir, None)?.save(FORMAT_KEY, &FORMAT)
 }
 
-/// Opens or creates the metadata file without checking its node ID or key. A new file is initialized with the node ID and public
-/// key in `identity`, if that is given.
+/// Opens or creates the metadata file without checking its node ID or public key. A new file is initialized with the node ID and
+/// public key in `identity`, if that is given.
 fn open_file(
     disk: &dyn Disk,
     dir: &Path,
@@ -625,7 +626,7 @@ fn put<T: Serialize>(
     Ok(())
 }
 
-/// Reads the values that are stored on disk.
+/// A reader for the metadata table on disk. It verifies each value's checksum and decodes the value.
 struct Stored<'a> {
     path: &'a Path,
     table: ReadOnlyTable<&'static str, &'static [u8]>,

@@ -1,11 +1,10 @@
 //! The state machine that openraft drives.
 //!
-//! The entries that are available are applied together, in batches. A client gets its answer only once
-//! readers can see the batch.
+//! Committed log entries are applied in batches. A client gets the answer to its write only once readers can see the whole batch.
 //!
 //! # Invariants
-//! A batch ends with the entry that reaches `APPLY_BATCH_MAX_ENTRIES`, `APPLY_BATCH_MAX_BYTES` or
-//! `APPLY_BATCH_MAX_OPERATIONS`. Entries are applied in the order of their index, each once.
+//! A batch ends as soon as it reaches `APPLY_BATCH_MAX_ENTRIES`, `APPLY_BATCH_MAX_BYTES` or `APPLY_BATCH_MAX_OPERATIONS`, so its
+//! last entry may take it past a limit. Entries are applied in the order of their index, each once.
 
 use std::io;
 use std::sync::Arc;

@@ -95,7 +95,7 @@ struct Shared {
     alarm: CorruptionAlarm,
     watermarks: Arc<Watermarks>,
     state: Mutex<State>,
-    /// Notified after each write, and when one fails.
+    /// Notified whenever the writer thread has finished a write or has failed. It wakes appends that wait for space in the queue.
     drained: Notify,
 }
 
@@ -171,7 +171,7 @@ impl DiskLog {
         self
     }
 
-    /// A reader, which may outlive the log.
+    /// Returns a handle for reading log entries, which may outlive this `DiskLog`.
     pub fn reader(&self) -> DiskLogReader {
         DiskLogReader::new(Arc::clone(&self.shared))
     }

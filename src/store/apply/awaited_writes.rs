@@ -85,7 +85,7 @@ impl Responder {
     pub(crate) fn send(self, result: Applied) {
         match (self, result) {
             (Self::Raft(responder), result) => responder.send(result),
-            // The client may have gone.
+            // Ignore a send error, because the client may have disconnected.
             (Self::Follower { index, sender }, Applied::Request(Ok(reply))) => {
                 sender.send((index, reply)).ok();
             }

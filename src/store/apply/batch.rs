@@ -36,8 +36,8 @@ pub(crate) const APPLY_BATCH_MAX_BYTES: usize = 8 * 1024 * 1024;
 /// operation can take a hundred times its encoded length.
 const APPLY_BATCH_MAX_OPERATIONS: usize = 16_384;
 
-/// The most transaction operations that are applied directly in the async task instead of on a blocking thread. That many take a
-/// few milliseconds.
+/// Maximum number of transaction operations in a batch that is applied directly in the async task. A batch with more is applied
+/// on a blocking thread. Applying this many takes a few milliseconds.
 pub(crate) const IN_TASK_MAX_OPERATIONS: usize = 2_048;
 
 /// Once a batch's replies reach this many bytes, they are sent before the batch's remaining entries are applied.
@@ -115,7 +115,7 @@ impl BatchPayload {
 #[derive(Default)]
 pub(crate) struct Batch {
     pub(crate) entries: Vec<BatchEntry>,
-    /// The responder of each entry, if a task waits for its reply.
+    /// One item for each entry: the responder that delivers the entry's reply, or `None` if no task waits for that reply.
     pub(crate) responders: VecDeque<Option<Responder>>,
     /// Length of the encoded requests.
     pub(crate) bytes: usize,
@@ -146,8 +146,8 @@ impl Batch {
             batch.bytes += bytes;
             batch.original_bytes += bytes.max(decoded.0.original_bytes());
             batch.push(decoded, responder);
-            // An entry that raises the cluster version ends the batch. This build may not understand the entries after it. In
-            // that case the node must stop, but only after it has applied the new version.
+            // End the batch after an entry that raises the cluster version, because this build may not understand the entries
+            // after it. If it does not, the node must stop, but only after it has applied the new version.
             if batch.is_full() || batch.entries.last().is_some_and(BatchEntry::raises_version) {
                 break;
             }
@@ -199,9 +199,11 @@ pub(crate) struct AppliedBatch {
     pub(crate) leases: Vec<LeaseChange>,
 }
 
-/// Applies `entries` in order, and may stop early. It stops once the replies or the new unsaved changes reach their size limits.
-/// It also stops before an entry that needs the disk, if the caller must not block. The returned `results` show how many entries
-/// were applied.
+/// Applies `entries` in order, but may stop early. The returned `results` show how many entries were applied. It stops in these cases:
+///
+/// - The replies have reached their size limit.
+/// - The changes that this call has made, and that are not on disk yet, have reached their size limit.
+/// - The next entry needs the disk, but `tables` is limited to memory because the caller must not block.
 pub(crate) fn apply(tables: &mut TableWriter, entries: &[BatchEntry]) -> Result<AppliedBatch, StateError> {
     tables.batch(|tables| apply_entries(tables, entries))
 }
@@ -263,9 +265,9 @@ fn apply_entries(tables: &mut TableWriter, entries: &[BatchEntry]) -> Result<App
     Ok(AppliedBatch { results, summary: StateSummary::new(&head, applied), leases })
 }
 
-/// Applies a request. A large request normally spills its changes to a temporary file. If spilling fails, the request is rolled
-/// back and applied again entirely in memory, because a committed request cannot be refused. That also leaves all free disk
-/// space for the checkpoint that stores the changes.
+/// Applies a request. A large request normally moves (spills) its changes from memory to a temporary file. A committed request
+/// cannot be refused, so if spilling fails, the request is rolled back and applied again entirely in memory. That also leaves
+/// all free disk space for the checkpoint that will store the changes.
 fn apply_request(
     applier: &mut Applier<'_>,
     before: &ApplierSavepoint,
@@ -297,19 +299,19 @@ fn load_lineage(tables: &mut TableWriter, applied: Option<LogId>) -> Result<Opti
             lineage::add_anchor(tables, lineage.anchor)?;
             Ok(Some(lineage))
         }
-        // `NotInMemory` means that the version cannot be read without the disk, but it must be below 5. The lookup of the
-        // missing hash above needed no disk, so an earlier batch has already made that lookup. That batch also checked the
-        // version, and would have begun the hash at version 5.
+        // Treat `NotInMemory` (the version cannot be read without the disk) as a version below 5. `Lineage::load` above found no
+        // hash without needing the disk, so an earlier batch must have made the same lookup. That batch also read the version,
+        // and would have stored a hash if the version were 5 or higher.
         Ok(_) | Err(StateError::NotInMemory) => Ok(None),
         Err(error) => Err(error),
     }
 }
 
-/// Adds an entry that was just applied to the log's running hash, and returns the new hash. Returns `None` if hashing has not
-/// begun, which it does at cluster version 5.
+/// Adds an entry that was just applied to the log's running hash, and returns the new hash. Hashing begins with the entry that
+/// raises the cluster version to 5. Before that, it returns `None`.
 ///
-/// Some hashes are also stored as anchors, by which logs can still be compared after their entries are purged. This is done for
-/// the first hashed entry, and for each leader's first entry and first request.
+/// Some hashes are also stored in the state, as anchors, so that members can still compare their logs after the entries are
+/// purged. An anchor is stored for the first hashed entry, and for each leader's first entry and first request.
 fn extend_lineage(
     tables: &mut TableWriter,
     before: Option<Lineage>,
@@ -392,7 +394,8 @@ pub(crate) struct PublishedSummary {
     compacted: AtomicU64,
     /// The applied index plus one, or 0 if nothing is applied.
     applied: AtomicU64,
-    /// The auth revision times two, plus one while authentication is on.
+    /// Two values packed into one number. The lowest bit says whether authentication is on. The other bits hold the auth
+    /// revision, which counts the changes to users and roles.
     auth: AtomicU64,
     keys: AtomicU64,
     leases: AtomicU64,

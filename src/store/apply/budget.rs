@@ -18,11 +18,11 @@ const SCAN_MAX_BYTES: usize = 128 * 1024 * 1024;
 /// Bytes that one write may compare and read from cluster version 2 on. This equals etcd's default quota for its whole database.
 const SCAN_CEILING_BYTES: usize = 2 * 1024 * 1024 * 1024;
 
-/// The most bytes of old values that one write may copy through puts with `ignore_value`. It is enough for 128 of the longest
-/// values that etcd accepts by default.
+/// The most bytes of old values that one write may copy through puts with `ignore_value`. It is enough for 128 values of the
+/// largest size that etcd accepts by default.
 ///
-/// It replaces the limit on returned bytes for writes with `may_defer_keys`, whose returned keys can be read from the history
-/// afterwards.
+/// It applies to writes with `may_defer_keys`, in place of the usual limit on returned bytes. Such a write needs no limit on its
+/// returned keys, because they can be read from the history afterwards.
 pub const COPY_CEILING_BYTES: usize = limits::TXN_OPS_MAX_COUNT * limits::REQUEST_MAX_BYTES;
 
 const _: () = assert!(limits::KEY_MAX_BYTES <= DELETE_MAX_BYTES);
@@ -58,7 +58,7 @@ pub(crate) struct Budget {
     pub(crate) returned_bytes: Limit,
     /// Bytes of keys and values that the write compares or reads.
     pub(crate) scanned_bytes: Limit,
-    /// Rows that the write may still read at older revisions.
+    /// How many more rows the write may read for range reads at past revisions.
     pub(crate) old_rows: usize,
     /// What happens if a range read in key order exceeds `returned_bytes`. If true, the read returns only its first keys. If
     /// false, the write is refused.

@@ -1,5 +1,5 @@
-//! Adds and revokes the cluster's registered clients, and redeems their tickets. Redeeming a ticket stores the client's public
-//! key in its record.
+//! Adds and revokes the cluster's registered clients, and redeems their tickets. A ticket is a secret with which a client
+//! registers its public key. Redeeming it stores that key in the client's record.
 
 use aspen_model::{AuthError, AuthNoun, CLIENTS_MAX_COUNT, Client, ClientRedemption, ROOT};
 use prost::Message;
@@ -52,7 +52,7 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Takes a deleted role from all clients, so that a later role of the same name grants them nothing.
+    /// Removes a deleted role from every registered client, so that a later role with the same name grants them nothing.
     pub(super) fn take_role_from_clients(&mut self, role: &String) -> Result<(), Failure> {
         for mut client in all_clients(self.tables)?.into_iter().filter(|client| client.roles.contains(role)) {
             client.roles.retain(|granted| granted != role);

@@ -39,8 +39,9 @@ impl Applier<'_> {
 
     /// Compacts at `requested`, by the rules of cluster version 2 and later.
     ///
-    /// If the purge position is partway through the previously compacted revision, it is moved back to the start of that
-    /// revision. The purge had kept that revision's deletions for watches, and must now visit them again to remove them.
+    /// The purge, which deletes compacted rows, records how far it has got. If that position is partway through the previously
+    /// compacted revision, it is moved back to the start of that revision. The purge had kept that revision's deletion records
+    /// for watches, and must now visit them again to remove them.
     pub(super) fn compact_and_rewind(&mut self, requested: Revision) -> Result<(), Failure> {
         let (compacted, purged) = (self.head.revisions.compacted, head::load_purged(self.tables)?);
         self.compact(requested)?;
@@ -51,10 +52,12 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Does one bounded step of deleting superseded changes up to the compacted revision, the oldest first. Each key's value at
-    /// that revision stays. The reply says whether more steps are needed.
+    /// Does one bounded step of the purge, which deletes the changes that were overwritten or deleted up to the compacted
+    /// revision, the oldest first. The value that each key has at the compacted revision is kept. The reply says whether more
+    /// steps are needed.
     ///
-    /// Deletions at the compacted revision stay until the next compaction, because a watch that begins there must report them.
+    /// Deletions at the compacted revision are kept until the next compaction, because a watch that begins at that revision must
+    /// report them.
     pub(super) fn purge(&mut self, max_bytes: usize) -> Result<HistoryPurgeReply, StateError> {
         let (changes, more) = self.next_to_purge(max_bytes)?;
         let compacted = self.head.revisions.compacted;
@@ -120,7 +123,8 @@ impl Applier<'_> {
     }
 }
 
-/// The highest possible change ID below `revision`. A purge that resumes after it starts with the first change of `revision`.
+/// Returns the highest possible change ID before `revision`. A purge that resumes after this ID starts with the first change of
+/// `revision`.
 fn last_before(revision: Revision) -> ChangeId {
     ChangeId { revision: Revision(revision.0 - 1), sub: u32::MAX }
 }

@@ -1,13 +1,16 @@
-//! Compresses the values of a request, on the member that accepts it.
+//! Compresses the values of a request, on the member that receives the request from the client.
 //!
-//! If a request's trailer has `original_bytes`, all of its values are packed, that is, tagged as compressed or plain
-//! (`format/packed.rs`). This covers the values of puts, of a restore's rows and of mirrored events. Applying the request copies
-//! the packed values into the tables unchanged, so replicas agree whatever their own settings and libraries are. Keys, and the
-//! operands of comparisons, are never compressed.
+//! A logged request ends with a trailer of extra fields. If the trailer has `original_bytes`, all of the request's values are
+//! packed, that is, tagged as compressed or plain (`format/packed.rs`). This covers the values in puts, in a restore's rows, and
+//! in events mirrored from another cluster. Keys, and the operands of comparisons, are never compressed.
+//!
+//! Applying the request copies the packed values into the tables unchanged. So all replicas store the same bytes, whatever their
+//! own settings and compression libraries are.
 //!
 //! # Invariants
+//!
 //! - A request is logged with packed values only if that makes it shorter.
-//! - Limits apply to the original request, and decompressing a request takes no more memory than those limits allow.
+//! - Size limits apply to the original request, and decompressing a request takes no more memory than those limits allow.
 
 use std::mem;
 

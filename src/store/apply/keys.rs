@@ -1,8 +1,9 @@
 //! Applies puts, deletes and transactions.
 //!
-//! A request with `may_defer_keys` gets the keys that it reads in its reply only if they are few. If they are many, the
-//! operation's response has only a header. The member that accepted the request then reads the keys from its own history
-//! ([`crate::state::query`]). So a large reply neither delays other writes, nor makes the write fail.
+//! A write can return keys, for example from a range read in a transaction. If the request has `may_defer_keys`, its reply
+//! includes those keys only if they are few. Otherwise, the operation's response has only a header, and the member that accepted
+//! the request reads the keys from its own history ([`crate::state::query`]). So a large reply neither delays other writes, nor
+//! makes the write fail.
 
 use std::vec;
 
@@ -192,7 +193,8 @@ impl Applier<'_> {
         Ok(response)
     }
 
-    /// Stores a key's value and its metadata `live`, as the next change of a write.
+    /// Stores a key's new value and its new metadata, `live`, and records that in the history as the write's next change.
+    /// `before` is the key's previous metadata, or `None` if the key did not exist.
     pub(super) fn set_key(
         &mut self,
         key: &[u8],

@@ -1,12 +1,14 @@
-//! Tracks the time that leases have left. Every member tracks it, but only the leader expires leases.
+//! Tracks how much time each lease has left. Every member tracks it, but only the leader expires leases.
 //!
-//! Most renewals are not logged. A new leader cannot know of them, so it restarts the leases' timers. From cluster version 3 on,
-//! however, the first renewal of each lease in each term is logged. A lease with no grant or renewal in a term's log is called
-//! idle, and the next election does not restart its timer. So abandoned leases expire even while leaders keep changing.
+//! Most renewals are not written to the Raft log. A new leader cannot know of them, so it restarts the leases' timers. From
+//! cluster version 3 on, however, the first renewal of each lease in each term is logged. If a term's log has no grant or
+//! renewal of a lease, that lease is called idle, and the next election does not restart its timer. So abandoned leases expire
+//! even while leaders keep changing.
 //!
 //! # Invariants
+//!
 //! - A lease never expires early: its timer restarts whenever a renewal may have been acknowledged to a client.
-//! - A lease that is idle on any member is idle on a leader that has applied the same entries.
+//! - If any member considers a lease idle, so does a leader that has applied the same entries.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -42,7 +44,7 @@ pub enum LeaseChange {
     },
     /// A restore has replaced all leases.
     Restored,
-    /// A leader has begun its term, in which it logs the first renewal of each lease.
+    /// A new leader has begun its term. During the term, it writes the first renewal of each lease to the Raft log.
     TermBegan,
 }
 
@@ -50,7 +52,8 @@ pub enum LeaseChange {
 #[derive(Debug, Default)]
 pub struct LeaseClock {
     leases: Mutex<BTreeMap<i64, LeaseTimer>>,
-    /// Set when the leases are loaded from the tables, which do not record how long ago each lease was last renewed.
+    /// Whether this node does not know how long ago each lease was last renewed. It is set when the leases are loaded from the
+    /// tables, which do not record that. Another member's report clears it.
     lacks_idle_times: AtomicBool,
 }
 
@@ -65,8 +68,8 @@ struct LeaseTimer {
     /// Whether the lease is known to have had no renewal since `renewed_at`. An election does not restart the timer of such a
     /// lease, and its next renewal must be logged.
     is_idle: bool,
-    /// A log index at or after the last entry that granted or renewed the lease. Another member's report of the lease's idle
-    /// time is used only if that member had applied this index.
+    /// A log index at or after the last entry that granted or renewed the lease. It guards against outdated reports: another
+    /// member's report of when the lease was last renewed is used only if that member had applied this index.
     logged_until: u64,
     /// Whether this node, as the leader, found the lease expired and is revoking it. The flag means nothing
     /// once another node leads.
@@ -157,9 +160,9 @@ impl LeaseClock {
         Ok(())
     }
 
-    /// Restarts the timers of all leases that may have been renewed without a log entry, that is, those that are not idle. It is
-    /// called after this node was elected. It also clears the expiry marks from this node's earlier terms, because another
-    /// leader may have renewed those leases since.
+    /// Restarts the timer of each lease that may have been renewed without a log entry, that is, each lease not marked
+    /// `is_idle`. It is called after this node was elected leader. It also clears `has_expired` on all leases, because another
+    /// leader may have renewed them since this node last led.
     pub fn restart_after_election(&self) {
         self.restart_unless_idle();
         self.lock().values_mut().for_each(|timer| timer.has_expired = false);
@@ -174,7 +177,8 @@ impl LeaseClock {
         self.lock().values_mut().filter(|timer| !timer.is_idle).for_each(|timer| timer.renewed_at = now);
     }
 
-    /// The leases among `ids` whose renewal must be logged before it is acknowledged.
+    /// Returns the leases among `ids` that are still valid and have not been renewed in this term. Renewing such a lease must be
+    /// written to the Raft log before it is acknowledged.
     pub fn idle_among(&self, ids: &[i64]) -> Vec<i64> {
         #[cfg(madsim)]
         if planted::has(Bug::RenewalNotLogged) {
@@ -223,8 +227,8 @@ impl LeaseClock {
         self.lacks_idle_times.store(false, Ordering::Relaxed);
     }
 
-    /// Restarts a lease's time from the past instant `at`. Returns its time to live, or `None` if it has
-    /// expired or does not exist.
+    /// Renews a lease, by restarting its timer from the past instant `at`. Returns its time to live, or `None` if it has expired
+    /// or does not exist.
     pub fn renew(&self, id: i64, at: Instant) -> Option<Duration> {
         let mut leases = self.lock();
         let timer = leases.get_mut(&id).filter(|timer| timer.lives())?;
@@ -268,8 +272,8 @@ impl LeaseClock {
         self.lock().len()
     }
 
-    /// The IDs of all leases that the log has not revoked, in the order in which they expire by this node's clock. etcd
-    /// lists them so.
+    /// Returns the IDs of all leases that have not been revoked in the log, ordered by when they expire on this node's clock.
+    /// etcd lists leases in the same order.
     pub fn ids(&self) -> Vec<i64> {
         let now = Instant::now();
         let left = |timer: &LeaseTimer| timer.ttl.saturating_sub(now.duration_since(timer.renewed_at));

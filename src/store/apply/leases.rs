@@ -41,7 +41,8 @@ impl Applier<'_> {
         Ok(LeaseGrantResponse { id, ttl, ..LeaseGrantResponse::default() })
     }
 
-    /// Passes renewals to the lease clock. No table changes.
+    /// Records that the leases `ids` were renewed, so that the lease clock restarts their timers after this batch. It changes no
+    /// table.
     pub(super) fn renew_leases(&mut self, ids: &[i64]) {
         self.leases.extend(ids.iter().map(|&id| LeaseChange::Renewed { id }));
     }
@@ -97,7 +98,8 @@ impl Applier<'_> {
         Ok(id)
     }
 
-    /// Moves a key from the lease `from` to the lease `to` in the index of leases' keys. The ID 0 means no lease.
+    /// Updates `Table::LeaseKeys`, the index that lists each lease's keys, when `key` moves from the lease `from` to the lease
+    /// `to`. The ID 0 means no lease.
     pub(super) fn attach(&mut self, key: &[u8], from: u64, to: u64) {
         if from == to {
             return;

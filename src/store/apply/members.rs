@@ -1,13 +1,15 @@
-//! Decides which nodes may join. It issues and redeems join tickets, records which data directory each member uses, and ensures
-//! that all members support the cluster's version.
+//! Decides which nodes may join the cluster. It issues and redeems join tickets, records which data directory each member uses,
+//! and ensures that all members support the cluster's version.
 //!
 //! # Invariants
-//! - Redeeming a ticket consumes one of its uses and assigns one node ID, both or neither. If the same node asks again with the
-//!   same ticket, it gets the same answer and consumes no further use.
+//!
+//! - Redeeming a ticket atomically consumes one of its uses and assigns one node ID. If the same node asks again with the same
+//!   ticket, it gets the same answer and consumes no further use.
 //! - A newly assigned ID has never been assigned before, and has never belonged to a member.
 //! - The state keeps at most `JOIN_TICKETS_MAX_COUNT` tickets, `PEERS_MAX_COUNT` nodes, and the public keys of
 //!   `FORMER_MEMBERS_MAX_COUNT` former members.
-//! - Only members have a record of a pending removal (a departure). Only members and former members have a record of their machine.
+//! - A pending removal (`Departure`) is recorded only for members. A node's machine (`Machine`) is recorded only for members and
+//!   former members.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,7 +48,8 @@ fn members_of(membership: &StoredMembership) -> Members {
 }
 
 impl Applier<'_> {
-    /// Applies a change of join tickets, members' records or the cluster's version. `now_ms` is from the leader's clock.
+    /// Applies a logged operation on join tickets, on the records about members, or on the cluster version. `now_ms` is from the
+    /// leader's clock.
     pub(crate) fn admit(&mut self, admission: &Admission, now_ms: u64) -> Result<AdmissionReply, Failure> {
         match admission.op.as_ref().expect("a leader says what is to be decided") {
             Op::IssueTicket(issue) => self.issue(issue, now_ms)?,
@@ -76,9 +79,9 @@ impl Applier<'_> {
         Ok(AdmissionReply::default())
     }
 
-    /// Applies a change of the membership, and updates the nodes' admission records to match. A removed member's record is
-    /// deleted, so that node can return only under a new ID. Its public key is kept, so that nodes which join later also know
-    /// that it was removed.
+    /// Applies a change of the Raft membership, and updates the record that the state keeps about each admitted node. A removed
+    /// member's record is deleted, so that node can return only under a new ID. Its public key is kept, so that nodes which join
+    /// later also know that it was removed.
     pub(crate) fn membership(&mut self, membership: &StoredMembership) -> Result<(), StateError> {
         let now = members_of(membership);
         for (node_id, admitted) in admissions::nodes(self.tables)? {
@@ -105,8 +108,9 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Updates the list of the public keys of removed members. A key is taken off the list once its node is a member again.
-    /// Redeeming a ticket is not enough, because the node may never join.
+    /// Updates the list of former members' public keys for the new membership `now`. Adds the members that were removed, and
+    /// forgets the oldest entries beyond `FORMER_MEMBERS_MAX_COUNT`. A key is also taken off the list once its node is a member
+    /// again. Redeeming a ticket is not enough for that, because the node may never join.
     fn note_former_members(&mut self, now: &Members, removed_at: u64) -> Result<(), StateError> {
         let before = self.members()?.clone();
         let keys: BTreeSet<&PublicKey> = now.values().collect();
@@ -220,7 +224,7 @@ impl Applier<'_> {
         Ok(node_id)
     }
 
-    /// Records how often a member has started, and the cluster version that its build supports.
+    /// Records a member's report of how often it has started, and of the cluster version that its build supports.
     ///
     /// The report is ignored if its start count is not higher than the recorded one. It is also ignored if its `incarnation`
     /// (the data directory's random ID) differs from the recorded one, because the node has then lost its data directory.
@@ -253,11 +257,11 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Removes and returns a leftover admission record that has a member's public key but a different node ID, if there is one.
-    /// It does nothing below cluster version 4.
+    /// Removes and returns a leftover record that admitted the member with public key `key` under a different node ID, if there
+    /// is one. Does nothing below cluster version 4.
     ///
-    /// A delayed join request from the machine's previous process can leave such a record. It replaces the node's admission
-    /// record just before the node becomes a member.
+    /// A delayed join request from an earlier process on the member's machine can leave such a record. That request replaces the
+    /// node's original record just before the node becomes a member.
     fn take_pending(&mut self, key: &PublicKey) -> Result<Option<Admitted>, StateError> {
         if admissions::cluster_version(self.tables)? < ClusterVersion::FOURTH {
             return Ok(None);

@@ -1,29 +1,31 @@
-//! Restores a backup. Its keys are staged in separate tables, which then replace the data atomically.
+//! Restores a backup. The restore arrives as a sequence of logged requests (steps). Chunks of keys are first written to separate
+//! staging tables, and a commit step then swaps those tables in atomically.
 //!
 //! Guarantees for clients that used this store, or the backup's cluster, before the restore:
 //!
-//! - All restored keys are modified at one revision, the restore's revision, which is `RESTORE_REVISION_GAP` above the revisions
-//!   of the store and the backup. No client has seen that revision, so a comparison with a `mod_revision` that was read earlier
+//! - All restored keys are modified at one revision, the restore's revision. It is `RESTORE_REVISION_GAP` above the revisions of
+//!   the store and the backup. No client has seen that revision, so a comparison with a `mod_revision` that was read earlier
 //!   fails.
 //! - The history before the restore's revision is gone, as after a compaction. A client that reads or watches from an older
 //!   revision gets a `Compacted` error, and reads again.
 //! - The leases of the restored keys return with their full time to live, so a key whose holder has died still expires. All
 //!   other leases end.
-//! - This store's sessions stay, so that a retry gets its original reply. An unknown session may be retrying a write that the
-//!   backup already contains. So it is refused as expired if its `since`, a revision that its client had seen, is below the
-//!   restore's revision.
+//! - This store's sessions, which detect retried writes, stay, so that a retry gets its original reply. An unknown session may
+//!   be retrying a write that the backup already contains. So it is refused as expired if its `since`, a revision that its
+//!   client had seen, is below the restore's revision.
 //!
-//! From cluster version 3 on, a restore may have a [`catalog`], which adds users, roles, clients, and leases that have no keys.
-//! A catalog can also ask to keep the revision numbers of the backup's store ([`import`]). The first two guarantees differ only
-//! in that case.
+//! From cluster version 3 on, a restore may have a [`catalog`], which adds users and roles, clients, and leases without keys. A
+//! catalog can also ask to keep the revision numbers of the backup's store ([`import`]). That is the only case in which the
+//! first two guarantees differ.
 //!
 //! Until the commit, reads and writes continue as if there were no restore. The commit discards those writes.
 //!
 //! # Invariants
+//!
 //! - No restore brings the revision, or a key's version, close to overflowing its 64 bits.
 //! - A step has no more rows than one request holds. The commit takes the same time however many keys are staged.
-//! - A repeated or delayed step is harmless. A chunk is staged only once, and a restore is committed only once. A step has no
-//!   effect once another restore has superseded its own.
+//! - A repeated or delayed step is harmless. A chunk is staged only once, and a restore is committed only once. If a new restore
+//!   supersedes an unfinished one, the remaining steps of the unfinished one have no effect.
 
 mod catalog;
 mod import;
@@ -172,8 +174,8 @@ impl Applier<'_> {
         Ok(Ok(self.restore_reply(false)))
     }
 
-    /// Writes a key of a backup to the restore's staging tables. The rows' checksums are computed for the final tables, because
-    /// the commit swaps the staging tables in without rewriting them.
+    /// Writes a key of a backup to the staging tables, which replace the live tables when the restore commits. The rows'
+    /// checksums are computed as for the live tables, because the commit does not rewrite the rows.
     pub(crate) fn stage(&mut self, row: &BackupRow<'_>, value: Value<'_>, change: ChangeId) {
         let BackupRow { create_revision, version, lease, .. } = *row;
         let live = KeyMeta { create_revision, changed: change, version, lease };
@@ -277,9 +279,9 @@ impl Applier<'_> {
         Ok(Ok(self.restore_reply(false)))
     }
 
-    /// Sets the store's revision to `revision`, which no client has seen, and marks all earlier revisions as compacted. It
-    /// records the restore `id` as committed. From then on, an unknown session that began before `revision` is refused as
-    /// expired.
+    /// Sets the store's revision to `revision`, which no client has seen, and marks all earlier revisions as compacted. Also
+    /// records the restore `id` as committed. From then on, a write is refused as expired if its session is unknown and began
+    /// before `revision`.
     fn restart_history_at(&mut self, revision: Revision, id: RestoreId) {
         self.head.revisions.current = revision;
         self.head.revisions.compacted = revision;

@@ -1,4 +1,5 @@
-//! Sessions, which ensure that a retried write is applied only once and gets its original reply.
+//! Sessions, which ensure that a retried write is applied only once and gets its original reply. A client tags each write with a
+//! session ID and a sequence number, and the store keeps each session's last number and reply.
 //!
 //! The number of sessions is limited, so the least recently used one is forgotten. The store then no longer knows which of that
 //! session's writes it has applied. These rules ensure that it still never applies one twice:
@@ -8,11 +9,12 @@
 //!   That recorded revision is therefore at least the `since` of all its writes.
 //! - A write of an unknown session is refused if its `since` is below a floor, `forgotten`. When a session is forgotten, the
 //!   floor rises above the revision that the session recorded. So all retries of that session's writes are refused from then on.
-//! - A client that reads the current revision must be able to begin a session, so the floor must not exceed the store's
-//!   revision. It would exceed it by one if the revision has not moved since the forgotten session recorded it. The store's
-//!   revision is then raised to the floor, without any change of keys.
+//! - The floor must not exceed the store's revision, or a client that reads the current revision could not begin a session. The
+//!   floor would exceed it by one if the store is still at the revision that the forgotten session recorded. In that case, the
+//!   store's revision is raised to the floor, without any change of keys.
 //!
 //! # Invariants
+//!
 //! There are at most [`limits::SESSIONS_MAX_COUNT`] sessions. Their replies exceed [`limits::SESSION_REPLIES_MAX_BYTES`] by at
 //! most one reply. Each session has one row in `Table::SessionOrder`.
 
@@ -110,9 +112,9 @@ impl Applier<'_> {
         let from_first = (Bound::Included(&first[..]), Bound::Unbounded);
         let oldest = self.tables.rows(Table::SessionOrder, from_first)?.next();
         let (stamp, id) = oldest.expect("sessions that are counted are in the order of use")?;
-        // Verify the `Table::SessionOrder` row, which has no checksum. Its key (the stamp) is repeated in the session's own row,
-        // and the two must match. Otherwise a corrupt row could make this replica forget a different session than the other
-        // replicas.
+        // Verify the `Table::SessionOrder` row, which has no checksum. Its key is the session's stamp (its position in the order
+        // of last use), and must match the stamp in the session's own row. Otherwise a corrupt row could make this replica
+        // forget a different session than the other replicas.
         let Some(sealed) = self.tables.get(Table::Sessions, &id)? else {
             return Err(out_of_order(&stamp));
         };

@@ -1,7 +1,8 @@
 //! Reads a range of keys as a part of a write, such as a transaction. All keys that are read go into the write's reply.
 //!
-//! A write is refused if its reads exceed its [`Budget`]. What this module charges to the budget, and in which order, must never
-//! change, because that would change the outcome of writes that are already logged.
+//! A write is refused if its reads exceed its [`Budget`], which limits how much the write may scan and return. This module must
+//! always charge the same costs to the budget in the same order. Any change would alter the outcome of writes that are already
+//! logged.
 
 use aspen_model::{KeyValue, KvError, RangeRequest, RangeResponse, SortTarget, limits};
 use bytes::Bytes;
@@ -74,8 +75,8 @@ struct Whole<'r> {
 }
 
 impl Whole<'_> {
-    /// Counts a scanned key, and keeps it for the response if it passes the request's filters and limit. An inner error means
-    /// that the write has exceeded its budget.
+    /// Counts a scanned key, and keeps it for the response if it passes the request's filters and limit. `Ok(Err(_))` means that
+    /// the write has scanned or returned more than its `Budget` allows.
     fn add(&mut self, key: &[u8], live: KeyMeta) -> Result<Result<(), KvError>, StateError> {
         if let Err(refusal) = self.budget.scan(key.len()) {
             return Ok(Err(refusal));
@@ -105,8 +106,9 @@ impl Whole<'_> {
     fn add_candidate(&mut self, order: Order, kv: KeyValue, live: KeyMeta) -> Result<(), KvError> {
         self.unsorted_bytes += cost(&kv);
         self.unsorted.push((kv, live));
-        // Drop the surplus keys only once twice the request's limit has been collected. Dropping them in bulk keeps the cost
-        // proportional to that of the scan.
+        // Drop the keys that sort beyond the request's limit only once twice that many keys have been collected, or they take
+        // over twice the bytes that may still be returned. Dropping them in bulk keeps the cost proportional to that of the
+        // scan.
         let is_due = self.unsorted.len() / 2 >= self.keys_max_count;
         if is_due || self.unsorted_bytes / 2 > self.budget.returned_bytes.left() {
             self.prune(order);

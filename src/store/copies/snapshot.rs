@@ -34,9 +34,9 @@ use growing::GrowingFile;
 pub use growing::SNAPSHOT_PIECE_BYTES;
 pub use partial::Receiving;
 
-/// The largest state file for which the size of a snapshot or backup is measured by reading all rows. That size is needed to
-/// check for enough disk space. For a larger state, the file's size serves as the estimate. Measuring a snapshot pauses the
-/// applying of log entries for a second or two.
+/// Size limit for the state's database file, up to which a snapshot's or backup's exact size is measured by reading all rows.
+/// That size is needed to check for enough disk space. Above the limit, the file's size serves as the estimate, because
+/// measuring is slow. Measuring a snapshot keeps log entries from being applied for a second or two.
 pub const SNAPSHOT_MEASURE_MAX_BYTES: u64 = 1024 * 1024 * 1024;
 
 /// An incoming snapshot is written back to the disk each time this many bytes have arrived. Writing back much more at once would
@@ -45,7 +45,8 @@ const RECEIVE_STEP_BYTES: u64 = 2 * 1024 * 1024;
 
 /// A handle to a snapshot's file, which stays readable after it is unlinked. Clones share the file.
 ///
-/// The handle has no file if a durable checkpoint of the state database serves as Raft's snapshot. Reads then fail.
+/// The handle may have no file, because Raft's snapshot can be just a checkpoint: the state database as last synced to disk.
+/// Reads then fail.
 #[derive(Clone, Debug)]
 pub struct SnapshotData(Option<Arc<SnapshotFile>>);
 
@@ -322,8 +323,8 @@ impl IncomingSnapshot {
         let (disk, path) = (self.file.disk.clone(), self.file.path.clone());
         let write = move || {
             file.write_all_at(offset, &chunk)?;
-            // If the writeback fails, the file is deleted right here. The kernel reports a lost write only once, and the caller
-            // may have been cancelled and never see the error.
+            // If the writeback fails, delete the file here instead of leaving that to the caller. The caller may have been
+            // cancelled and never see the error, and the kernel reports a lost write only once.
             if ends_step { file.write_behind().inspect_err(|_| drop(disk.remove(&path))) } else { Ok(()) }
         };
         let written = runtime::blocking(write).await?;

@@ -19,9 +19,9 @@ use tracing::error;
 use super::format::record::DecodeProblem;
 use crate::suggest;
 
-/// The advice that ends every error about a log, state or metadata that the node cannot start with. It warns against restoring a
-/// copy of the data directory, because the member would forget the votes and entries that it has acknowledged since the copy was
-/// made.
+/// Advice that is appended to every error that keeps the node from starting because of its log, state or metadata. It warns
+/// against restoring a copy of the data directory. A restored member would forget the votes and entries that it has acknowledged
+/// since the copy was made.
 const WHAT_TO_DO: &str = "Run `aspen-node repair --data-dir DIR`: it repairs what it can, or prints how to replace the node. Restore a copy of the data directory instead only if this is the cluster's only node: a member of a larger cluster would forget writes and votes that it has acknowledged";
 
 /// Returns advice for the operator when a node cannot start from the data directory `dir`. The advice includes the repair

@@ -82,8 +82,9 @@ pub fn open_or_create(
 
 /// Opens the existing database at `path`. Its blocks are verified on every read, and corruption raises `alarm`.
 ///
-/// The whole file is also verified now if it has at most `whole_check_max_bytes`, or if its header does not allow verifying each
-/// page at its first read.
+/// A file of at most `whole_check_max_bytes` is also verified completely now. In a larger file, each page is verified when it is
+/// first read instead. If the file's header does not allow that, for example because the file needs recovery, it is verified
+/// completely too.
 pub(crate) fn open_checked(
     disk: &Arc<dyn Disk>,
     path: &Path,

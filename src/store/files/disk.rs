@@ -198,7 +198,8 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     /// Extends the file by a range that takes disk space and reads as zeros. A real disk reserves the space without writing the zeros.
     ///
     /// # Errors
-    /// [`io::ErrorKind::Unsupported`] if the file system has no such call, and those of [`Self::write_all_at`].
+    ///
+    /// [`io::ErrorKind::Unsupported`] if the file system cannot preallocate space, and the errors of [`Self::write_all_at`].
     fn allocate(&self, offset: u64, length: u64) -> io::Result<()> {
         self.write_all_at(offset, &vec![0; usize::try_from(length).map_err(io::Error::other)?])
     }

@@ -17,7 +17,8 @@ pub fn backup_chunk(input: &[u8]) -> bool {
     let origin = BackupOrigin { cluster_id: None, node_id: NodeId(1), created_ms: 0 };
     let header = BackupHeader { origin, revision: Revision(1 << 40), keys };
     let header = postcard::to_stdvec(&header).expect("a header can be encoded");
-    // The zeros are an empty catalog.
+    // Begin the backup file with its magic, its version and an empty catalog block (no leases, users, roles or clients). That
+    // block is all zeros.
     let mut file = [&b"ASPENBAK"[..], &VERSION.to_le_bytes(), &[0; BLOCK_HEAD_BYTES]].concat();
     let mut chunks = ChunkWriter::after_start(&mut file, &header).expect("memory can be written");
     let mut unwritten = input;

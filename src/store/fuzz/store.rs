@@ -1,4 +1,4 @@
-//! A state in memory, on which fuzz targets run their requests.
+//! An in-memory key-value store, on which fuzz targets run their requests.
 
 use std::ops::Bound;
 
@@ -23,7 +23,7 @@ use crate::types::Applied;
 
 pub(super) const UNBOUNDED: (Bound<&[u8]>, Bound<&[u8]>) = (Bound::Unbounded, Bound::Unbounded);
 
-/// A state in memory to which requests can be applied.
+/// An in-memory key-value store for fuzz targets. It applies requests with the same code as a cluster member.
 pub struct Store {
     pub(crate) tables: TableWriter,
     pub(super) index: u64,

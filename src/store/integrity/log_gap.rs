@@ -6,7 +6,8 @@
 use crate::state::StateMachine;
 use crate::wal::DiskLog;
 
-/// A gap between the end of the state and the start of the log.
+/// A range of lost log entries, after `applied` and up to `purged`. They were purged from the Raft log, but neither the state
+/// nor a snapshot includes them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Gap {
     /// The index of the last entry that the state or a snapshot includes, whichever is higher. It is `None` if neither includes
@@ -17,7 +18,8 @@ pub struct Gap {
 }
 
 impl Gap {
-    /// The gap between a log and a state, if there is one.
+    /// Returns the gap if `log` has purged entries that neither `state` nor its snapshot includes. Returns `None` if no entries
+    /// are missing.
     pub fn between(log: &DiskLog, state: &StateMachine) -> Option<Self> {
         let applied = state.reader().applied_index().max(state.snapshot_index());
         log.purged_index().filter(|purged| applied < Some(*purged)).map(|purged| Self { applied, purged })

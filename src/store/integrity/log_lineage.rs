@@ -38,7 +38,7 @@ const TAIL_LEADERS_MAX_COUNT: usize = 16;
 /// stable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Position {
-    /// The entry.
+    /// The log entry's ID.
     pub log_id: LogId,
     /// The running hash of all entries up to this one, and the latest anchor at or before this entry. An anchor records the log
     /// ID and running hash of a leader's first entry or first request. The field is `None` below cluster version 5.
@@ -54,9 +54,9 @@ impl From<LogId> for Position {
 /// Whether a node's history contains a given entry of another node. It is sent between nodes, so its encoding must stay stable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Relation {
-    /// The history has the entry. If that index was already purged from the log, this means only that no evidence against it was
-    /// found. The remaining evidence is the order of log IDs, and the hashes that the state keeps for each leader's first
-    /// entries (anchors).
+    /// The history has the entry. If that index was already purged from the log, this means only that two weaker checks found no
+    /// conflict. They compare the order of log IDs, and the hashes that the state keeps for each leader's first entries
+    /// (anchors).
     Contains,
     /// The history ends before the entry, or has another ID at its index.
     Lacks,
@@ -70,9 +70,15 @@ impl Applied {
         self.anchors.iter().rev().find(|anchor| anchor.log_id.index <= index).copied()
     }
 
-    /// Compares another node's entry, `other`, with this node's history when this node has already purged that index from its
-    /// log. It returns `Contains` unless the two nodes' anchors (hashes kept for each leader's first entries) differ, or `other`
-    /// has a greater log ID than `later`. `later` is an entry of this node at or after that index.
+    /// Decides whether this node's history contains `other`, another node's entry, if this node has already purged that index
+    /// from its log. `later` is an entry of this node at or after that index.
+    ///
+    /// It compares each node's latest anchor at or before the index. An anchor is the log ID and running hash of one of a
+    /// leader's first entries. The result is:
+    ///
+    /// - `Lacks` if the anchors have different log IDs.
+    /// - `Twin` if only their hashes differ.
+    /// - Otherwise `Lacks` if `other` has a greater log ID than `later`, and `Contains` if not.
     fn relation_to_purged(&self, other: &Position, later: LogId) -> Relation {
         let anchors = self.anchor_at(other.log_id.index).zip(other.lineage.map(|(_, anchor)| anchor));
         match anchors {
@@ -95,13 +101,13 @@ pub struct LogLineage {
 }
 
 impl LogLineage {
-    /// Combines a node's log and state.
+    /// Creates a `LogLineage` that reads this node's history from `log` and `state`. Its cache of hashes starts empty.
     pub fn new(log: DiskLogReader, state: StateReader) -> Self {
         Self { log, state, remembered: Arc::default() }
     }
 
     /// Returns the last entry that this node both has and knows to be committed. That is the later of `applied` and the log's
-    /// committed entry, which counts only if the log reaches it.
+    /// last known committed ID. The committed ID is ignored if this node's log does not extend that far yet.
     pub fn committed(&self, applied: Option<LogId>) -> Option<LogId> {
         self.log.committed().filter(|committed| self.log_reaches(*committed)).max(applied)
     }

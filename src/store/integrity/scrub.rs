@@ -47,7 +47,7 @@ pub struct Pass {
     throttle: Throttle,
 }
 
-/// The amounts that a pass has verified.
+/// Counts what one scrub pass has verified.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
     /// The total number of log entries, state rows and snapshot chunks that were verified.
@@ -89,7 +89,7 @@ impl Scrubber {
         }
     }
 
-    /// Starts a new pass.
+    /// Returns a new scrub pass, positioned at the start of the log. Nothing is verified until the caller passes it to `step`.
     pub fn begin(&self) -> Pass {
         Pass {
             stage: Stage::Log { from: ScrubPosition::START },
@@ -174,7 +174,7 @@ impl Scrubber {
 }
 
 impl Pass {
-    /// The amounts that the pass has verified so far.
+    /// The numbers of records, blocks and bytes that this scrub pass has verified so far.
     pub fn tally(&self) -> Tally {
         self.tally
     }

@@ -54,7 +54,7 @@ impl Flow {
 #[derive(Clone)]
 pub struct FairQueue(Arc<Mutex<State>>);
 
-/// A part of the capacity, which is released when this is dropped.
+/// A granted amount of a `FairQueue`'s capacity. Dropping the permit returns that amount to the queue.
 pub struct Permit {
     queue: FairQueue,
     amount: usize,

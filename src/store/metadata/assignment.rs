@@ -8,9 +8,14 @@ use super::{
 };
 
 impl Metadata {
-    /// Stores the node ID, incarnation, cluster ID, peers and roster with which this node has joined a cluster, in one
-    /// transaction. The node ID replaces any that came from the settings. The caller must ensure that the directory has no log
-    /// entries, and must reopen the metadata afterwards.
+    /// Records that this node has joined a cluster. One transaction stores:
+    ///
+    /// - The node ID, which replaces any that came from the settings.
+    /// - The incarnation, a random number that identifies this data directory.
+    /// - The cluster ID, and `members` as this node's peers.
+    /// - `roster`, which records the members that the setting `initial_cluster` names.
+    ///
+    /// The caller must ensure that the directory has no log entries, and must reopen the metadata afterwards.
     ///
     /// # Errors
     ///

@@ -68,9 +68,9 @@ pub enum MetadataError {
         "the data directory belongs to the key {stored}, but the node was started with the key {given}. A node's key never changes: restore the old secret key, or use the new key with an empty data directory and a new node ID"
     )]
     OtherKey {
-        /// The key that the directory has stored.
+        /// The public key that the directory has stored.
         stored: PublicKey,
-        /// The key that the node was started with.
+        /// The public key that the node was started with.
         given: PublicKey,
     },
     /// The directory is part of another cluster.

@@ -1,7 +1,7 @@
-//! Records of data directories that were found to be rolled back to an older copy, and the reason why this node is excluded from
-//! its cluster, if it is.
+//! Records which nodes' data directories were found to be rolled back to an older copy. If this node is excluded from its
+//! cluster, the reason is recorded too.
 //!
-//! These types are stored and sent, and must stay stable. Releases before 0.1.4 ignore them.
+//! These types are stored on disk and sent between nodes, and must stay stable. Releases before 0.1.4 ignore them.
 
 use std::collections::BTreeSet;
 
@@ -20,8 +20,8 @@ pub struct Proof {
     pub starts: u64,
     /// The random boot ID of the start on the rolled-back directory.
     pub boot: u64,
-    /// The boot ID of the node's last start that `witness` knew before it detected the rollback. The proof does not apply to a
-    /// data directory whose history has this start after the start `boot`.
+    /// The node's last boot ID that `witness` knew before it detected the rollback. Each data directory lists the boot IDs of
+    /// its recent starts. This proof does not apply to a directory that lists `known_boot` as more recent than `boot`.
     pub known_boot: u64,
     /// The member that detected the rollback. This equals `node_id` if a copy of the data directory has run beside its original.
     pub witness: NodeId,

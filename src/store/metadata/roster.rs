@@ -18,7 +18,7 @@ pub struct Roster {
 }
 
 impl Roster {
-    /// The IDs and keys of the initial members, if this node is one of them.
+    /// The node IDs and public keys of the cluster's initial members. Returns `None` unless this node is one of them.
     pub fn founders(&self) -> Option<Founders> {
         let mut initial = self.initial.iter().map(|(node_id, info)| (*node_id, info.public_key));
         Some(Founders::new(initial.next()?, initial))

@@ -1,6 +1,11 @@
-//! The rows of [`Table::Admissions`], which decide who may join the cluster. There is one row for each join ticket, admitted
-//! node, former member, member that is to be removed, and machine (a member's public key). One more row holds the cluster
-//! version.
+//! The rows of [`Table::Admissions`], which decide who may join the cluster. The table has:
+//!
+//! - One row for each join ticket.
+//! - One row for each admitted node.
+//! - One row for each former member.
+//! - One row for each member that is due to be removed.
+//! - One row for each machine, which is identified by its public key and can outlast a node ID.
+//! - One row for the cluster version.
 //!
 //! # Invariants
 //!

@@ -23,7 +23,7 @@ const USER: u8 = b'u';
 const ROLE: u8 = b'r';
 const CLIENT: u8 = b'c';
 
-/// The key of the row that holds the secret for authenticating tokens.
+/// The key of the row that holds the secret with which nodes authenticate users' login tokens.
 pub(crate) const TOKEN_KEY: &[u8] = b"k";
 
 /// The permission that a request needs for its keys: to read or to write them.
@@ -74,7 +74,7 @@ impl AuthView {
         names(&self.0, ROLE)
     }
 
-    /// The secret that authenticates tokens. There is none until authentication is first enabled.
+    /// The secret with which nodes authenticate users' login tokens. There is none until authentication is first enabled.
     ///
     /// # Errors
     /// If the state is corrupt.

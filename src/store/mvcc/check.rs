@@ -70,7 +70,8 @@ impl RowOrder {
     }
 }
 
-/// Verifies one row that a scan of its table has returned.
+/// Verifies one row that a scan of `table` has returned. Depending on the table, it checks the row's checksum, its content, and
+/// the other rows that it refers to. It also checks that a lookup by `key` finds the same row.
 pub(crate) fn check_row(
     tables: &Tables,
     head: &Head,

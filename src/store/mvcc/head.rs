@@ -1,7 +1,8 @@
 //! The singleton rows of [`Table::Meta`]: revisions, session counters, the applied log position and the progress of restores.
 //!
-//! The revisions and counters share one row, called the head. It is read once before a batch of requests is applied, and written
-//! once afterwards. The tables' content does not depend on how entries are divided into batches.
+//! The revisions and counters share one row, called the head. It is read once before a batch of log entries is applied, and
+//! written once afterwards. This batching does not affect the result: the tables end up the same however the entries are divided
+//! into batches.
 
 use aspen_model::{BackupTotals, KvError, NodeId, RestoreId, RestoreReport, Revision};
 use bytes::Bytes;
@@ -47,13 +48,13 @@ impl Revisions {
 }
 
 impl Default for Revisions {
-    /// The revisions of an empty store, which equal etcd's.
+    /// An empty store is at revision 1 and has compacted nothing, as in etcd.
     fn default() -> Self {
         Self { current: Revision(1), compacted: Revision(0) }
     }
 }
 
-/// The totals of the session table.
+/// Counters for the table of client sessions. A session remembers the reply to its last write, so that a retry is not applied twice.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SessionTotals {
     /// The number of stored sessions.
@@ -77,7 +78,7 @@ pub(crate) struct Head {
     pub(crate) revisions: Revisions,
     /// The number of keys that exist at the newest revision.
     pub(crate) keys: u64,
-    /// Leases that have not ended.
+    /// The number of leases that have not ended.
     pub(crate) leases: u64,
     pub(crate) sessions: SessionTotals,
     pub(crate) auth: AuthMark,
@@ -195,7 +196,7 @@ pub(crate) fn load_restoring(tables: &Tables) -> Result<Option<Restoring>, State
     load(tables, RESTORING)
 }
 
-/// Sets the restore that is in progress.
+/// Records the restore that is in progress, or removes that record if `restoring` is `None`.
 pub(crate) fn store_restoring(tables: &mut TableWriter, restoring: Option<&Restoring>) {
     match restoring {
         Some(_) => store(tables, RESTORING, &restoring),

@@ -24,7 +24,7 @@ use super::table::Table;
 use super::tables::{TableWriter, Tables};
 use crate::types::{Entry, LogId};
 
-// The keys must stay stable.
+// The keys of the rows in `Table::Meta` that hold the log's running hash and its anchors. They must stay stable.
 const LINEAGE: &[u8] = b"lineage";
 const ANCHORS: &[u8] = b"anchors";
 

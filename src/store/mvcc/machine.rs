@@ -12,8 +12,8 @@ pub struct Machine {
     pub node_id: NodeId,
     /// The machine's name, or empty if it is unknown.
     pub name: String,
-    /// The host or key that identifies this machine in a configured member list. If this is `None`, the machine is never removed
-    /// for being absent from such a list.
+    /// The host or public key that identifies this machine in a configured member list. If this is `None`, the machine is never
+    /// removed for being absent from such a list.
     pub entry: Option<String>,
     /// Whether the leader has removed `node_id` automatically, or has begun to. If so, the machine may rejoin with the same
     /// public key. After any other kind of removal, that key is refused.
@@ -21,8 +21,8 @@ pub struct Machine {
     /// Set if the machine has asked to be removed, so that it can rejoin under a new node ID. It is `Some(true)` if the machine
     /// is to rejoin as a voter.
     pub returns_to_vote: Option<bool>,
-    /// When the machine was recently healed, that is, removed so that it could rejoin under a new node ID. The times are in
-    /// milliseconds since 1970 by the leader's clock, the oldest first.
+    /// The recent times at which this machine was healed, oldest first. To heal a machine is to remove it so that it can rejoin
+    /// under a new node ID. The times are in milliseconds since 1970, by the leader's clock.
     pub healed_at_ms: Vec<u64>,
 }
 

@@ -58,8 +58,8 @@ pub(crate) fn open_key_row(key: &[u8], sealed: &[u8]) -> Result<(KeyMeta, Option
     Ok((live, if length.is_empty() { None } else { Some(encoding::open(Table::Keys, key, length)?.0) }))
 }
 
-/// The stored row of a change, which holds a key's value. `bytes` gives the row's size before its checksum is verified or its
-/// value is copied.
+/// A row of `Table::Changes` that holds a key's value, and has not been verified yet. The caller can get the row's size from
+/// `bytes` without verifying its checksum or copying its value.
 pub(crate) struct ValueRow {
     sealed: Slice,
     /// Caches the result of [`Self::bytes`], because computing it decodes the row's header.

@@ -40,7 +40,8 @@ pub const RELEASES_MAX_COUNT: usize = 256;
 pub struct AutomaticRemoval {
     /// The removed ID.
     pub node_id: NodeId,
-    /// See [`Machine::returns_to_vote`].
+    /// Set if the machine asked to be removed so that it can rejoin, and `Some(true)` if it is to rejoin as a voter. See
+    /// [`Machine::returns_to_vote`].
     pub returns_to_vote: Option<bool>,
     /// When the removal was recorded, in milliseconds since 1970 by the leader's clock.
     pub at_ms: u64,

@@ -83,13 +83,13 @@ impl Deref for Slice {
 pub(crate) struct Tables {
     /// The number of the last write that this view sees. Writes are numbered from when the store was opened.
     at: u64,
-    /// The layers in memory, the newest first.
+    /// The in-memory layers of changed rows, the newest first. A read checks them in this order, and then the tables on disk.
     layers: Arc<[StackedLayer]>,
     disk: OnDisk,
 }
 
-/// One layer of changed rows in memory, above the older layers and the disk. It also records in which table a read continues
-/// below the layer, because a restore can replace one table by another.
+/// One in-memory layer of changed rows. A read that does not find its row here continues in the older layers, and then on disk.
+/// `below` says in which table it continues, because a restore can replace one table by another.
 #[derive(Clone)]
 pub(crate) struct StackedLayer {
     layer: Arc<Layer>,
@@ -261,7 +261,7 @@ impl Tables {
 
 /// An iterator over a table's rows in key order. It merges the changes in memory with the rows on disk.
 pub(crate) struct Rows {
-    /// The scans of the layers, the newest first.
+    /// The scans of the layers of changed rows, the newest first. If several have the same key, the newest one's row is used.
     layers: Vec<Scan>,
     disk: Option<Peekable<DiskRows>>,
 }

@@ -130,9 +130,9 @@ pub(crate) fn advance(
     Ok(())
 }
 
-/// After a compaction, resets the time of new revisions if that time is far ahead of the leader's clock. The reset is possible
-/// once the compaction has discarded the times that were recorded too far ahead. New revisions then get the leader's last logged
-/// clock reading.
+/// Corrects the time that new revisions get, after a compaction. That time can be stuck far ahead of the leader's clock, because
+/// recorded times never decrease. Once a compaction has discarded the times that were recorded too far ahead, this resets it to
+/// the leader's last logged clock reading.
 pub(crate) fn follow_compaction(tables: &mut TableWriter, revisions: Revisions) -> Result<(), StateError> {
     Newest::load(tables)?.map_or(Ok(()), |newest| advance(tables, revisions, newest.clock_ms))
 }

@@ -1,4 +1,4 @@
-//! Stores and reads the value in a change's row, where it may be compressed.
+//! Encodes and reads the values in `Table::Changes`, where each row records one change to a key. A value may be stored compressed.
 //!
 //! # Invariants
 //! Every length in this module is the length before compression. If a value cannot be decompressed, its row counts as corrupt.
@@ -66,7 +66,8 @@ pub(crate) fn encode_change_row(key: &[u8], live: KeyMeta, previous: Previous, v
     encoding::encode_checksummed(Table::Changes, &live.changed.to_key(), &changed, tail)
 }
 
-/// Verifies the row of a change, and splits it into its header and its value.
+/// Verifies the checksum of a row from `Table::Changes`, and splits the row into its header and its value. The value is not
+/// decompressed.
 pub(crate) fn open_change<'a>(
     row_key: &[u8],
     sealed: &'a [u8],

@@ -112,8 +112,8 @@ pub struct RecoveryPlan {
     pub is_unfinished: bool,
     /// Whether the lost cluster had begun to remove the survivor.
     is_departing: bool,
-    /// Whether the survivor was barred from voting and serving in the lost cluster, because its data directory was rolled back
-    /// or had diverged.
+    /// Whether the surviving node was barred from voting and serving in the lost cluster, because its data directory was rolled
+    /// back or held writes that the cluster lacked.
     pub is_excluded: bool,
     applied: Option<LogId>,
     to: Option<ClusterId>,
@@ -146,8 +146,8 @@ pub fn plan(dir: &Path) -> Result<RecoveryPlan, RecoverError> {
     else {
         return Err(RecoverError::NoCluster);
     };
-    // Refuse a new recovery while a snapshot waits to be installed. An interrupted recovery may still be completed, because
-    // until then the node cannot start, and so cannot install the snapshot.
+    // Refuse a new recovery while a snapshot waits to be installed. Do not refuse to complete an interrupted recovery: the node
+    // cannot start until that recovery is complete, so it could never install the snapshot first.
     if recovery.is_none() && snapshots.iter().any(|snapshot| snapshot.meta.last_log_id > facts.applied) {
         return Err(RecoverError::SnapshotPending);
     }
@@ -159,7 +159,8 @@ pub fn plan(dir: &Path) -> Result<RecoveryPlan, RecoverError> {
     let replayed = state::after_replay(&dir.join(STATE_FILE), facts.applied, &log);
     let state::Replayed { revision, keys, departures } = replayed.map_err(RecoverError::Damaged)?;
     let from = recovery.map_or(report.cluster_id, |recovery| recovery.from);
-    // If a snapshot was just installed, the state's applied entry is ahead of both the log's last entry and its committed entry.
+    // Take the state's last applied entry into account. Right after a snapshot is installed, that entry is ahead of both the
+    // log's last entry and its committed entry.
     let last = log.facts.last.max(facts.applied);
     let committed = log.facts.committed.max(facts.applied);
     let proofs = Metadata::read_only(dir)?.map(|stored| stored.proofs()).unwrap_or_default();
@@ -202,8 +203,8 @@ fn last_membership(log: &VerifiedLog, of_state: StoredMembership) -> Result<Stor
     Ok(found)
 }
 
-/// Builds the request that raises the store's revision. The recovery logs it after the new membership. The surviving node may
-/// lack acknowledged writes whose revisions clients have seen, and those revisions must not be used again.
+/// Builds the request that raises the store's revision. The recovery appends it to the Raft log after the new membership. The
+/// surviving node may lack acknowledged writes whose revisions clients have seen, and those revisions must not be used again.
 fn raise_revision_request(node_id: NodeId) -> Proposal {
     let step = RestoreStep::raise_revision(RestoreId::random());
     // This text must not end in "alone". `aspen restore` takes that ending to mean a recovery by release 0.1.3 or earlier. Those

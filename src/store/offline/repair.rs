@@ -29,7 +29,7 @@ use crate::types::{LogId, SnapshotMeta};
 use crate::wal::LOG_DIR;
 use crate::wal::verify::VerifiedLog;
 
-/// The most corrupt copies of one file that may exist. A repair does not delete a corrupt file, but renames it to
+/// Maximum number of corrupt copies that repairs keep of one file. A repair does not delete a corrupt file, but renames it to
 /// `<name>.damaged-<n>`.
 const REPAIR_KEPT_MAX_COUNT: u32 = 1_000;
 
@@ -235,9 +235,9 @@ fn base(log: &VerifiedLog, snapshots: &[SnapshotSummary]) -> Result<Option<Snaps
 }
 
 impl Plan {
-    /// Whether the plan is to rebuild the state, and that cannot lose writes. This requires a log that ends with a commit
-    /// marker. Without the marker, the log's end may have been overwritten, and the corrupt state may have held writes that the
-    /// log lacks.
+    /// Whether the plan is to rebuild the state, and the rebuild cannot lose writes. That requires the log to end with a commit
+    /// marker, which shows that its end is intact. Without the marker, the log's end may have been overwritten, and the corrupt
+    /// state may have held writes that the log lacks.
     pub fn is_lossless(&self) -> bool {
         matches!(self.action, Action::RebuildState { .. })
             && self.log.as_ref().is_some_and(|log| log.unmarked_end.is_none())

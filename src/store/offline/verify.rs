@@ -371,8 +371,8 @@ impl Verification {
     }
 
     /// Reports that the log ends before the state's last applied entry. The log has then lost writes, so it is marked as
-    /// corrupt, and a repair will not rebuild the state from it. The exception is a log that lacks its final commit marker, if
-    /// the node can still start: that only gets a note.
+    /// corrupt, and a repair will not rebuild the state from it. If the log lacks its final commit marker and the node can still
+    /// start, the report only gets a note instead.
     fn log_behind_state(&mut self, dir: &Path, last: Option<LogId>, applied: Option<LogId>) {
         let is_wiped = self.log.as_ref().is_some_and(|log| log.unmarked_end.is_some());
         let ends = format!("at {}, but the state is at {}", show(last), show(applied));

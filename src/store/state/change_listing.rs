@@ -85,7 +85,8 @@ impl StateReader {
         spans.await
     }
 
-    /// The last revision that was made before the second that starts at `at_ms`. The caller must set a timeout.
+    /// Returns the last revision that was written before the second that starts at `at_ms`, in milliseconds since 1970. The
+    /// caller must set a timeout.
     ///
     /// # Errors
     /// If the state cannot be read.

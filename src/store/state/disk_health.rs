@@ -40,8 +40,8 @@ pub struct DiskHealth {
     /// disk may hang, so the writing thread keeps the lock even after its caller has given up. Other callers wait for the lock,
     /// and then usually need no checkpoint of their own.
     saving: Arc<tokio::sync::Mutex<()>>,
-    /// Set while the leader's entries or snapshot are refused for lack of disk space. It holds the shortage at the first
-    /// refusal, and the time of the last refusal. It is cleared when entries or a snapshot are accepted.
+    /// Set while this node refuses the leader's entries or snapshot for lack of disk space. It holds the `NoSpace` error of the
+    /// first refusal, and the time of the last refusal. It is cleared when entries or a snapshot are accepted.
     refused: Mutex<Option<(NoSpace, Instant)>>,
     medium: &'static str,
 }
@@ -64,9 +64,9 @@ impl DiskHealth {
         self.medium
     }
 
-    /// Reserves disk space for a change; see [`Space::reserve`]. Changes that are still only in memory count at their largest
-    /// possible size. If that estimate may be why the change does not fit, this writes a checkpoint to learn their real size,
-    /// and tries again.
+    /// Reserves disk space for a change; see [`Space::reserve`]. Earlier changes that are still only in memory count against the
+    /// free space at their largest possible size. If that estimate may be why the new change does not fit, this writes a
+    /// checkpoint to learn their real size, and tries again.
     ///
     /// # Errors
     /// [`NoSpace`].

@@ -39,8 +39,8 @@ pub const DISK_RESERVE_DEFAULT_MIN_BYTES: u64 = 16 * 1024 * 1024;
 /// reserve would only leave less space for data.
 pub const DISK_RESERVE_DEFAULT_MAX_BYTES: u64 = 1024 * 1024 * 1024;
 
-/// The reserve of free disk space, divided by this number, gives the size of its final part, called the last reserve. Only
-/// votes, checkpoints and a restart may use that part. Deletes and a leader's entries are refused if they would need it.
+/// The reserve of free disk space is divided by this number to get the "last reserve", the part that is used last. Only votes,
+/// checkpoints and a restart may use that part. Deletes and a leader's entries are refused if they would need it.
 pub const DISK_LAST_RESERVE_DIVISOR: u64 = 4;
 
 /// Sets the margin for accepting writes again after the disk was full. The free space must exceed the reserve by `reserve /
@@ -168,8 +168,8 @@ struct State {
     requested_since_probe: u64,
     /// Whether writes that add data are refused.
     refusing: bool,
-    /// Whether a temporary file has taken space on a nearly full disk. If that causes writes to be refused, they are accepted
-    /// again as soon as the free space reaches the reserve. The usual margin above the reserve is not required.
+    /// Whether a temporary file has taken space on a nearly full disk. While this is set, refused writes are accepted again as
+    /// soon as the free space is back at the reserve. The usual margin above the reserve is not required.
     is_use_temporary: bool,
 }
 
@@ -236,8 +236,10 @@ impl Space {
         tokio::time::timeout(Duration::from_millis(DISK_PROBE_WAIT_MS), measure).await.ok();
     }
 
-    /// Measures the free space again before a change, in two cases: if the change would otherwise be refused, or if the disk is
-    /// nearly full and changes have asked for `DISK_PROBE_EVERY_BYTES` since the last measurement.
+    /// Refreshes the measurement of the free space before a change of `needed_bytes`, but only in these cases:
+    ///
+    /// - The change would otherwise be refused.
+    /// - The disk is nearly full, and changes have asked for `DISK_PROBE_EVERY_BYTES` since the last measurement.
     pub(crate) async fn refresh_for(self: &Arc<Self>, growth: Growth, needed_bytes: u64) {
         if self.0.as_ref().is_some_and(|watched| watched.needs_probe(growth, needed_bytes)) {
             self.refresh().await;

@@ -1,4 +1,5 @@
-//! Lets a lagging node authorize requests with a copy of the leader's users, roles and clients.
+//! Lets a lagging node authorize requests with a copy of the leader's users, roles and registered clients (programs with their
+//! own key pair or token).
 //!
 //! The copy is only in memory, and is used until the node has applied the same changes from its own log. Code that applies log
 //! entries never reads the copy.

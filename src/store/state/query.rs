@@ -1,5 +1,5 @@
-//! Builds the response to a read or a write in one short first step. For keys that do not fit into that step, it returns
-//! `Listing`s, which are range reads that can be continued later.
+//! Builds the response to a read or a write, reading only a limited number of rows and bytes. That limited read is called the
+//! first step. For keys beyond the limit, it returns `Listing`s, which are range reads that can be continued later.
 //!
 //! A small response is complete after the first step. A large one never exists in memory as a whole: its keys are read in chunks
 //! while they are sent.
@@ -122,7 +122,8 @@ impl Query {
 struct FirstStep<'s> {
     source: &'s Source<'s>,
     allowance: Allowance,
-    /// The number of ranges, puts and deletes handled so far. It is the index under which the next operation is added to `missing`.
+    /// The number of ranges, puts and deletes handled so far. It is also the index of the next operation, which is stored in
+    /// `missing` if that operation's keys do not fit into this step.
     operations: usize,
     missing: Vec<(usize, Box<Listing>)>,
 }

@@ -48,8 +48,8 @@ pub struct StateReader {
 }
 
 impl StateReader {
-    /// The time of day on which the members agree. Times in the state, such as the expiry of a join ticket, are compared with
-    /// this clock.
+    /// The clock that gives the wall-clock time on which the members agree. Times in the state, such as the expiry of a join
+    /// ticket, are compared with this clock.
     pub fn clock(&self) -> &ClusterClock {
         &self.state.clock
     }
@@ -317,8 +317,8 @@ impl StateReader {
         bytes.await
     }
 
-    /// A small sample of a lease's keys, which is enough to decide in which of `ranges` its keys lie. For each key of the lease,
-    /// the sample has a key that lies in exactly the same ranges. The caller must set a timeout.
+    /// Returns a few of the keys that are attached to the lease `id`, enough to tell in which of `ranges` the lease has keys.
+    /// Each omitted key lies in exactly the same ranges as one of the returned keys. The caller must set a timeout.
     ///
     /// # Errors
     /// If the state cannot be read.
@@ -353,8 +353,11 @@ impl StateReader {
         self.state.read_on_pool(ReadPriority::Last, read).await
     }
 
-    /// The data for comparing this node's history with another's: the last applied log ID, the running hash of all entries up to
-    /// it, and the values of that hash at each leader's first entry and first request.
+    /// Returns the data for checking whether this node and another have applied the same log entries:
+    ///
+    /// - The last applied log ID.
+    /// - The running hash of all entries up to that ID.
+    /// - The values that this hash had at each leader's first entry and first request.
     pub(crate) async fn lineage(&self) -> Result<lineage::Applied, StateError> {
         let read = self.state.read_on_pool(ReadPriority::First, |tables, _| {
             let (lineage, anchors) = (Lineage::load(tables)?, lineage::anchors(tables)?);

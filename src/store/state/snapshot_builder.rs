@@ -1,15 +1,16 @@
 //! Builds a snapshot when Raft asks for one, when a member needs one, or when the current one is corrupt.
 //!
-//! Raft asks for a snapshot only so that it can purge the log. In a cluster of three or more voters, it gets a checkpoint
+//! Raft asks for a snapshot only so that it can purge the log. In a cluster of three or more voters, Raft gets a checkpoint
 //! instead: the state's own file is brought up to date, and nothing is copied.
 //!
-//! Raft stops with a storage error if a snapshot fails, or is missing after the log was purged. So a snapshot that does not fit
-//! waits for disk space, and a corrupt snapshot stays until a new one replaces it.
+//! Raft stops with a storage error if a snapshot fails, or is missing after the log was purged. So if a snapshot does not fit
+//! onto the disk, the build waits for space instead of failing. Likewise, a corrupt snapshot is kept until a new one replaces
+//! it.
 //!
 //! # Invariants
-//! A snapshot is begun only if all of it fits without using the disk's last reserve, which is the free space that is kept for
-//! votes, checkpoints and a restart. Even if Raft gets only a checkpoint, the log is purged only if a snapshot would fit,
-//! because a member may need that snapshot afterwards.
+//! A snapshot is begun only if all of it fits without using the free space that is reserved for votes, checkpoints and a
+//! restart. Even if Raft gets only a checkpoint, the log is purged only if a snapshot would fit, because a member may need that
+//! snapshot afterwards.
 
 use std::io;
 use std::sync::Arc;

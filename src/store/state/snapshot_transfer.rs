@@ -1,4 +1,5 @@
-//! What the sender and the receiver of a snapshot need from the state.
+//! The `StateReader` methods for transferring snapshots between nodes: writing, verifying and streaming a snapshot on the
+//! sender, and building its database on the receiver.
 
 use std::io;
 

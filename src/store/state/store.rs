@@ -1,14 +1,13 @@
-//! Stores the state: layers of recent changes in memory, the last checkpoint in `state.redb`, and snapshots
-//! in `snapshots/`.
+//! Stores the replicated state: layers of recent changes in memory, the last checkpoint in `state.redb`, and snapshots in
+//! `snapshots/`.
 //!
-//! Entries are applied in memory, and periodic checkpoints write their changes to disk. After a crash, the
-//! entries since the last checkpoint are applied again from the log. A snapshot from a peer is built into a
-//! new database, which replaces the old one by a rename.
+//! Log entries are applied in memory, and periodic checkpoints write their changes to disk. After a crash, the entries since the
+//! last checkpoint are applied again from the log. A snapshot from a peer is built into a new database, which replaces the old
+//! one by a rename.
 //!
 //! # Invariants
-//! - The state on disk never passes the flushed log.
-//! - One thread at a time applies entries, and one writes to the disk. They share a lock only to exchange
-//!   tables in memory.
+//! - A checkpoint never includes an entry that is not yet flushed to the log.
+//! - One thread at a time applies entries, and one writes to the disk. They share a lock only to exchange tables in memory.
 //! - A crash at any point leaves the old or the new state intact.
 
 mod backlog;
@@ -305,14 +304,15 @@ impl Store {
         &self.snapshots
     }
 
-    /// Creates the throttle that inserts pauses into background work. Call it when the work begins.
+    /// Creates a throttle, which pauses background work between steps so that the work does not delay the Raft log's syncs. Call
+    /// it when the work begins.
     pub(crate) fn throttle(&self) -> Throttle {
         Throttle::begin(self.watermarks.clone(), self.sizes.clone()).within(self.space().spare_bytes())
     }
 
-    /// Like `throttle`, but for background work that writes a copy of the state. A throttle stops pausing the work before the
-    /// growing state uses too much of the spare disk space. The copy needs some of that space too, so its size is subtracted
-    /// first.
+    /// Like `throttle`, but for background work that writes a copy of the state. The state's file grows while such work runs, so
+    /// a throttle stops pausing once that growth reaches a fraction of the spare disk space. The copy needs some of that space
+    /// too, so the state file's size is subtracted from it first.
     fn throttle_of_copy(&self) -> Throttle {
         self.throttle().within(self.space().spare_bytes().saturating_sub(self.last_file_bytes()))
     }
@@ -346,13 +346,13 @@ impl Store {
     }
 
     /// Opens a view of the newest state. In this view, the revisions from `oldest` on stay readable even if the store compacts
-    /// them. That guarantee ends after `lifetime`, or earlier if there is not enough memory to keep the old tables.
+    /// them. That guarantee ends after `lifetime`, or earlier if the data that only this view still needs takes too much memory.
     pub(crate) fn view(&self, oldest: Revision, lifetime: Duration) -> View {
         self.views.open(self.tables(), oldest, Some(tokio::time::Instant::now() + lifetime))
     }
 
-    /// The memory that readers' views may use to keep old tables alive. It is the memory limit for changes, minus the memory of
-    /// the changes that are not checkpointed yet.
+    /// How many bytes of memory readers' views may use to keep outdated versions of the tables. They get what remains of the
+    /// memory limit for changes, after subtracting the changes that are not checkpointed yet.
     fn room_for_views(&self, writer: &TableWriter) -> usize {
         self.options.changes_max_bytes().saturating_sub(writer.unsaved_bytes())
     }
@@ -483,7 +483,7 @@ impl Store {
         move || crate::mvcc::listing::read(&tables, &request).unwrap().unwrap()
     }
 
-    /// Stops all checkpoints, so that the disk stays as a crash would leave it.
+    /// Simulates a power cut for tests: stops all checkpoints, so that the disk stays as a crash would leave it.
     #[cfg(test)]
     pub(crate) fn cut_power(&self) {
         self.checkpointer().stop();
@@ -518,7 +518,7 @@ impl Store {
         self.handle.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// The newest tables.
+    /// Returns the tables as of the last applied batch of log entries.
     fn tables(&self) -> Tables {
         self.tables.read().unwrap_or_else(PoisonError::into_inner).0.clone()
     }

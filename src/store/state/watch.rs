@@ -96,7 +96,8 @@ pub(crate) struct WatchedState {
     registry: Mutex<Registry>,
     /// Set while a thread delivers changes to the registered watches, so that `notify` starts no second thread.
     is_delivering: AtomicBool,
-    /// Notified whenever more revisions have been delivered. It wakes the streams that are waiting to answer a progress request.
+    /// Notified whenever more revisions have been delivered to the registered watches. It wakes the streams that must catch up
+    /// before they can answer their client's request for a progress notification.
     notified: Notify,
     /// A watch holds one of these permits while it reads the history.
     readers: Arc<Semaphore>,
@@ -309,8 +310,9 @@ impl Registry {
         filled
     }
 
-    /// Delivers a revision that is too large for memory. Instead of events, each watcher gets the span of changes that it must
-    /// read itself. Returns the inboxes whose streams must be woken.
+    /// Notifies the watchers of a revision that is too large for memory. Instead of events, each watcher gets the positions of
+    /// the first and last change that concern it, and must read those changes itself. Returns the inboxes whose streams must be
+    /// woken.
     fn deliver_large(&mut self, revision: Revision, spans: &Spans, retained: &View) -> Vec<Arc<Inbox>> {
         let mut filled = Vec::new();
         let mut behind = Vec::new();
@@ -326,8 +328,8 @@ impl Registry {
         filled
     }
 
-    /// Unregisters all watchers, and notifies each that it must continue by reading the history. A watcher finds out there
-    /// whether its next changes are compacted. Returns the inboxes whose streams must be woken.
+    /// Unregisters all watchers, and notifies each that it must continue by reading the stored history. That read also shows the
+    /// watcher whether its next changes are compacted. Returns the inboxes whose streams must be woken.
     fn unregister_all(&mut self) -> Vec<Arc<Inbox>> {
         let next = self.seen.next();
         let mut filled = Vec::new();

@@ -1,8 +1,9 @@
-//! Manages the files of the log's writer thread: the segment that is being written to, and the files that will become segments.
+//! Manages the Raft log's files for the writer thread: the segment file that is being written to, and the files that will become
+//! segments.
 //!
-//! A new file is filled with zeros, and is reused once all of its entries are purged. So a sync never has to update the file's
-//! length or allocate its blocks. While the log's writes are large, writing the zeros costs more than it saves, so a new file's
-//! space is only allocated.
+//! A new file is filled with zeros in advance, and is reused once all of its entries are purged. So a sync never has to update
+//! the file's length or allocate its blocks. If the log's writes are large, the zeros cost more than they save, so a new file's
+//! space is allocated without them.
 //!
 //! # Invariants
 //!
@@ -30,14 +31,15 @@ use crate::files::durability::fsync_monitor::SyncedFile;
 use crate::files::durability::watermarks::Watermarks;
 use crate::types::LogId;
 
-/// Segments are small in tests and simulations, which go through many of them.
+/// Whether this is a test or simulation build. Such builds use small segments, so that they go through many of them.
 const IS_TEST: bool = cfg!(any(test, madsim));
 
 /// The length of the first segment. Each new segment file is twice as long as the previous segment, up to `SEGMENT_MAX_BYTES`.
 const SEGMENT_MIN_BYTES: u64 = if IS_TEST { 32 << 10 } else { 1 << 20 };
 const SEGMENT_MAX_BYTES: u64 = if IS_TEST { 64 << 10 } else { 16 << 20 };
 
-/// A segment takes at most the free disk space divided by this number.
+/// Limits a new segment's length to the free disk space divided by this number. A segment may exceed that to reach
+/// `SEGMENT_MIN_BYTES`, or to fit a large write.
 const SEGMENT_ROOM_DIVISOR: u64 = 32;
 
 /// A segment is prepared ahead of time only if the free disk space is at least this many times the segment's length.
@@ -52,12 +54,12 @@ const FILL_STEP_BYTES: u64 = if IS_TEST { 16 << 10 } else { 256 << 10 };
 /// small compared with a write of this length.
 const LARGE_WRITE_BYTES: u64 = 16 << 10;
 
-/// The window of the moving average of write lengths, in writes. With this window, 30 small writes bring the average back below
-/// `LARGE_WRITE_BYTES` after one write of a maximum-size value.
+/// The number of writes over which the moving average of write lengths is taken. After one write of a maximum-size value, 30
+/// small writes bring the average back below `LARGE_WRITE_BYTES`.
 const MEAN_WRITES_COUNT: u64 = 16;
 
-/// The most files of purged segments that are kept for reuse, which saves filling a new file with zeros. With the default settings, the log
-/// needs fewer new segments than this between two purges.
+/// The maximum number of purged segment files that are kept for reuse. Reusing a file saves filling a new one with zeros. With
+/// the default settings, the log needs fewer new segments than this between two purges.
 const SPARES_MAX_COUNT: usize = if IS_TEST { 4 } else { 12 };
 
 /// The file name extension of a segment. Must stay stable.
@@ -87,8 +89,8 @@ pub(super) struct Files {
     unfinished: Option<Unfinished>,
     /// Whether preparing the next segment was deferred for lack of disk space or file descriptors. The writer tries again later.
     is_next_deferred: bool,
-    /// The maximum length of the next segment's file. It is lowered after a file did not fit onto the disk, regardless of how
-    /// much free space the system reports.
+    /// The maximum length of the next segment's file. It drops to `SEGMENT_MIN_BYTES` after an urgently needed file did not fit
+    /// onto the disk, even if the system reports enough free space.
     next_max_bytes: u64,
     /// The highest number that is used as a file name in the log's directory. A new file gets the next number.
     last_file_number: u64,
@@ -224,8 +226,9 @@ impl Files {
         self.write_commit_marker(catalog.committed, Durability::Synced)
     }
 
-    /// Appends the records that `fill` adds to the log, in one write. If they do not fit into the current segment, it closes
-    /// that segment, and calls `fill` again for the next one. `start` is written first if the write begins a segment.
+    /// Appends records to the log in one disk write. The callback `fill` adds the records to the write's buffer. If they do not
+    /// fit into the current segment, that segment is closed, and `fill` is called again for the next one. If the write is the
+    /// first in its segment, it begins with the record `start`.
     pub(super) fn write(
         &mut self,
         start: &Start,
@@ -258,7 +261,7 @@ impl Files {
             self.sync_reporter.note_progress();
             self.current = self.next.take().expect("it was made above");
             self.at = SECTOR_BYTES;
-            // The disk may have space for another segment by now.
+            // Allow the next segment to be prepared ahead of time again, because the disk may have space for it by now.
             self.is_next_deferred = false;
             self.begun.push(Arc::clone(&self.current));
         }
@@ -345,8 +348,13 @@ impl Files {
     /// Does one step of preparing the next segment. A new file is at least `least_bytes` long, but a reused file may be shorter.
     ///
     /// If the file does not fit onto the disk, it is removed. With `Need::Later`, the preparation is then deferred. With
-    /// `Need::Now`, the next calls try a reused file, then a shorter file, and then the disk space that was reserved for
-    /// emergencies. The full disk is returned as an error only when none of these is left.
+    /// `Need::Now`, the next calls try these in order:
+    ///
+    /// - a reused file
+    /// - a shorter file
+    /// - the disk space that was reserved for emergencies
+    ///
+    /// The disk-full error is returned only when none of these is left.
     pub(super) fn prepare(&mut self, least_bytes: u64, need: Need) -> io::Result<()> {
         let full = match self.step(least_bytes, need) {
             Err(error) if disk::is_full(&error) => error,
@@ -476,9 +484,9 @@ impl Unfinished {
         Self { path: path.clone(), file: Arc::clone(file), length: *length, filled: *length }
     }
 
-    /// Marks the file of a purged segment as unused in its header, so that the next startup does not read its records. The scrub
-    /// does not check such spare files, and corruption in them must not stop the node. The header is not synced: if the mark is
-    /// lost, the next startup merely reads the file needlessly.
+    /// Marks the file of a purged segment as unused in its header, so that the next startup does not read its records. Reading
+    /// them could stop the node over harmless corruption, because the background check for corruption (the scrub) skips such
+    /// spare files. The header is not synced: if the mark is lost, the next startup merely reads the file needlessly.
     fn retired(self) -> io::Result<Self> {
         self.file.write_all_at(0, &self.header(Header::UNUSED).encode())?;
         Ok(self)

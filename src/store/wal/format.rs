@@ -44,8 +44,9 @@ const PAGE_BYTES: u64 = 4096;
 /// The length of a record's frame, which holds its length, checksum and kind.
 const FRAME_BYTES: usize = 9;
 
-/// The length of the two fixed-size fields at the start of a write's head record. They hold the writing process's random number,
-/// and the total length of the write's other records. The committed ID follows them.
+/// The length of the two fixed-size fields at the start of a write's first record, its head. One is a random number that
+/// identifies the writing process, and the other is the total length of the write's other records. The ID of the last committed
+/// entry follows them.
 const HEAD_FIXED_BYTES: usize = 12;
 
 const MAGIC: [u8; 8] = *b"aspenlog";
@@ -56,7 +57,7 @@ const HEADER_BYTES: usize = 40;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum RecordKind {
-    /// The first record of each write, which holds the length of the other records and the committed ID.
+    /// The first record of each write. It holds the total length of the write's other records, and the ID of the last committed entry.
     Head = 1,
     /// An [`Entry`].
     Entry = 2,
@@ -72,8 +73,8 @@ pub(super) enum RecordKind {
     Close = 7,
 }
 
-/// The state of the log at the start of a segment. Each segment stores it, because earlier segments may be
-/// purged.
+/// The record at the start of each segment, which holds the log's state at that point: the vote, the last purged entry and the
+/// next index. Each segment repeats this state, because earlier segments may be purged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Start {
     pub(super) vote: Option<Vote>,
@@ -208,7 +209,8 @@ impl WriteBuffer {
         Location { offset, bytes: as_u32((self.bytes.len() - from) as u64), seed: self.seed }
     }
 
-    /// Whether the write has no record, and so would be a commit marker.
+    /// Whether the write has no records besides its head. On disk, such a write would be a commit marker, which only proves that
+    /// the earlier writes are durable.
     pub(super) fn is_empty(&self) -> bool {
         self.bytes.len() == self.head_bytes
     }
@@ -245,7 +247,8 @@ impl WriteBuffer {
     }
 }
 
-/// The decoded head of a write: its first record, which holds the length of the other records and the committed ID.
+/// The decoded first record (head) of a disk write. It holds the total length of the write's other records, and the ID of the
+/// last committed entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Head {
     pub(super) committed: Option<LogId>,
@@ -361,8 +364,8 @@ pub(crate) fn claim_newer(segment: &mut [u8]) {
     segment[HEADER_BYTES - 4..HEADER_BYTES].copy_from_slice(&checksum.to_le_bytes());
 }
 
-/// Decodes a fuzzer's bytes as the first write of a segment, and returns its records if it is intact. With
-/// `mend`, the checksums are corrected first.
+/// Decodes a fuzzer's bytes as the first write of a segment, and returns its records if it is intact. If `mend` is true, the
+/// checksums are corrected first, so that mutated input gets past them.
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn write_for_fuzzing(mut bytes: Vec<u8>, mend: bool) -> Option<Vec<Record>> {
     let seed = Header { number: 1, salt: 0, length: 1 << 20 }.seed();

@@ -46,7 +46,7 @@ impl LogImport {
             }
         })?;
         self.start.next += entries.len() as u64;
-        // Drop the handles of the segments that this import has begun, so that the files of full segments are closed.
+        // `Files` keeps a handle to each segment that it starts. Drop these handles, so that the files of full segments are closed.
         drop(self.files.take_begun());
         Ok(())
     }

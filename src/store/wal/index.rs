@@ -12,7 +12,7 @@ use crate::types::{Entry, LogId};
 /// Maps each entry to its segment and offset.
 #[derive(Debug, Default)]
 pub(super) struct LogCatalog {
-    /// The log's current vote and bounds, which become the `Start` record of the next segment.
+    /// The log's current vote, last purged entry and next index. They are written as the `Start` record of the next segment.
     pub(super) start: Start,
     pub(super) committed: Option<LogId>,
     /// The location of each entry, in the order of their indexes and without gaps. The last entry's index is one less than
@@ -60,7 +60,7 @@ impl LogCatalog {
         self.start.next = next;
     }
 
-    /// Removes the entries up to `to`.
+    /// Removes the entries up to and including `to`.
     pub(super) fn purge(&mut self, to: LogId) {
         let gone = (to.index + 1).saturating_sub(self.first()).min(self.entries.len() as u64);
         self.entries.drain(..as_len(gone));
@@ -116,8 +116,8 @@ impl LogCatalog {
         Arc::clone(self.segments.back().expect("a log has a segment"))
     }
 
-    /// The first segment whose number is at least `number`, and the offset at which its synced writes end.
-    /// For a closed segment the offset is `u64::MAX`.
+    /// Returns the first segment whose number is at least `number`, and the offset at which its synced writes end. The offset is
+    /// `u64::MAX` for every segment but the log's last.
     pub(super) fn segment_from(&self, number: u64) -> Option<(Arc<Segment>, u64)> {
         let segment = self.segments.iter().find(|segment| segment.number >= number)?;
         let is_last = self.segments.back().is_some_and(|last| last.number == segment.number);

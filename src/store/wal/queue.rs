@@ -27,8 +27,8 @@ type Receiver = mpsc::Receiver<Queued>;
 #[cfg(madsim)]
 type Receiver = mpsc::UnboundedReceiver<Queued>;
 
-/// How long the writer must be idle before it writes the newest committed ID to disk. A node that crashes before then learns
-/// that ID from the leader. The interval is longer in tests, which count the syncs.
+/// How long the log's writer must be idle before it writes the ID of the last committed entry to disk. A node that crashes
+/// before then learns that ID from the leader. The interval is longer in tests, because they count the syncs.
 pub(super) const CHORES_INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 10 } else { 1 });
 
 /// The error for a closed queue: the log was dropped, so no more changes will arrive.
@@ -145,8 +145,8 @@ pub(super) enum LogChange {
         next: u64,
         ack: Ack,
     },
-    /// Removes the entries up to `to`. No caller waits until the purge is on disk: if a crash undoes it, the log merely has some
-    /// old entries again.
+    /// Removes the entries up to and including `to`. No caller waits until the purge is on disk: if a crash undoes it, the log
+    /// merely has some old entries again.
     Purge {
         to: LogId,
     },
@@ -203,7 +203,7 @@ impl LogChange {
     pub(crate) fn answer(self, result: Result<(), LogError>) {
         match self {
             Self::Append { callback, .. } => callback.io_completed(result.map_err(Into::into)),
-            // The caller may have given up waiting.
+            // A failed send is ignored, because the caller may have given up waiting for the result.
             Self::SaveVote { ack, .. } | Self::Truncate { ack, .. } => {
                 ack.send(result).ok();
             }

@@ -42,7 +42,7 @@ impl DiskLogReader {
         Self { shared }
     }
 
-    /// The newest committed ID and the newest vote, both as they are on disk.
+    /// Returns the ID of the last committed entry and the newest vote, both as they are stored on disk.
     pub fn reached(&self) -> DurablePosition {
         let state = self.shared.lock();
         DurablePosition { log: state.view.saved_committed, vote: state.view.vote }
@@ -137,8 +137,8 @@ impl RaftLogReader<TypeConfig> for DiskLogReader {
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
         let max_bytes = self.shared.lock().memory.log_batch_bytes;
         let entries = self.read(start..end, max_bytes).await?;
-        // The start is checked after the read, because a purge may run meanwhile. If it removed the whole
-        // range, no entry was read.
+        // The check for purged entries comes after the read, because a purge may run during the read. If the purge removed the
+        // whole range, no entry was read, so the log's current first index is used.
         let first = match entries.first() {
             Some(entry) => entry.log_id.index,
             None => self.shared.lock().view.indexes().start,

@@ -1,9 +1,12 @@
 //! Reads a log from its first record to its last, and distinguishes a torn last write from corruption.
 //!
-//! A write begins only after the previous write was synced. So if a write is not intact and another write follows it,
-//! acknowledged records are corrupt. If no write follows, the power failed during the write, which was never acknowledged and is
-//! ignored. Once the last write is synced, an empty write called a commit marker is added after it (see `format`). So the same
-//! rule detects corruption of the last write too.
+//! A write begins only after the previous write was synced. So an invalid write has one of two causes:
+//!
+//! - If another write follows it, acknowledged records are corrupt.
+//! - If no write follows, the power failed during the write. It was never acknowledged, and is ignored.
+//!
+//! Once the last write is synced, an empty write called a commit marker is added after it (see `format`). So corruption of the
+//! last write is detected too.
 //!
 //! Each segment but the last ends with a `Close` record, which is on disk before the next segment is written to. A `Close`
 //! record without a following segment therefore shows that a segment is missing.
@@ -31,8 +34,8 @@ pub(super) struct Replayed {
     pub(super) unmarked_end: Option<UnmarkedEnd>,
 }
 
-/// A warning that the log does not end with a commit marker. Either a crash tore the last write, or the last write was
-/// overwritten together with its marker. The two cases cannot be distinguished.
+/// A warning that the log does not end with a commit marker, the empty write that follows the last synced write. Either a crash
+/// tore the last write, or the last write was overwritten together with its marker. The two cases cannot be distinguished.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the log ends abruptly after entry {0}. After a crash or power failure during a write this is expected, and no acknowledged write is lost. Otherwise the end of the log was overwritten, and this node may have lost its last writes: check the disk"

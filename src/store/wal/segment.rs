@@ -14,11 +14,11 @@ use crate::files::corruption::{FaultLocation, Kind, StorageFault};
 use crate::files::disk::DiskFile;
 use crate::types::Entry;
 
-/// How many bytes are read first when a write is read back from a segment. The write's length is unknown until its head is read,
-/// but most writes are shorter than this.
+/// The size of the first read when a write is read back from a segment. The write's length is unknown until its head record is
+/// read. Most writes are shorter than this, and need no second read.
 const READ_FIRST_BYTES: u64 = 4096;
 
-/// The most bytes that one read from a segment's file takes, unless a single write or record is longer.
+/// The maximum size of one read from a segment's file. A read is larger only if a single write or record is.
 const READ_MAX_BYTES: u64 = 1024 * 1024;
 
 /// An open segment.
@@ -162,7 +162,7 @@ impl Segment {
 }
 
 impl NoWrite {
-    /// The error for an offset at which no valid head was found.
+    /// Creates the error for an offset at which no write begins, because there is no valid head record.
     pub(super) fn at(offset: u64) -> Self {
         Self { offset, problem: RecordProblem::Checksum }
     }

@@ -66,7 +66,8 @@ impl VerifiedLog {
         self.catalog.read(&(start..range.end.min(next).min(most).max(start)), APPLY_BATCH_MAX_BYTES)
     }
 
-    /// The ID of the entry at `index`, or `None` if the log has no entry there. The ID of the last purged entry is also returned.
+    /// Returns the ID of the entry at `index`, or `None` if the log has no entry there. This also works for the index of the
+    /// last purged entry, whose ID is still known.
     pub(crate) fn id_at(&self, index: u64) -> Result<Option<LogId>, StorageFault> {
         if let Some(purged) = self.facts.purged.filter(|purged| purged.index == index) {
             return Ok(Some(purged));

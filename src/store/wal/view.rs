@@ -39,7 +39,7 @@ pub enum LogError {
         /// The last committed index.
         committed: u64,
     },
-    /// A purge would pass both the end of the log and the last checkpoint.
+    /// A purge would remove entries beyond the end of the log that the state's last durable checkpoint does not cover either.
     #[error(
         "cannot purge the log up to {index}: it ends before {next}, and the last checkpoint covers {}",
         durable.map_or("nothing".to_owned(), |index| index.to_string())
@@ -76,9 +76,9 @@ impl From<LogError> for io::Error {
     }
 }
 
-/// Identifies where the log ends after a write. It also holds the number of truncations before that write (`epoch`), which shows
-/// whether the position is outdated. After another truncation, the same indexes may hold different entries, which that write did
-/// not put on disk.
+/// Identifies where the log ends after a write. `epoch` is the number of truncations before that write. If the log has been
+/// truncated again since, the position is outdated: the same indexes may now hold different entries, which that write did not
+/// put on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Position {
     epoch: u64,
@@ -91,7 +91,7 @@ pub(crate) struct Position {
 pub(crate) struct LogView {
     pub(crate) vote: Option<Vote>,
     pub(crate) committed: Option<LogId>,
-    /// The committed id on disk. All entries up to it are on disk as well.
+    /// The ID of the last committed entry, as it is recorded on disk. All entries up to it are on disk as well.
     pub(crate) saved_committed: Option<LogId>,
     purged: Option<LogId>,
     last: Option<LogId>,
@@ -252,7 +252,8 @@ impl LogView {
         }
     }
 
-    /// Returns the committed ID, if its entry lies before `position` and the log was not truncated after `position` was taken.
+    /// Returns the ID of the last committed entry, if that entry lies before `position`. Returns `None` otherwise, or if the log
+    /// was truncated after `position` was taken.
     pub(crate) fn committed_within(&self, position: Position) -> Option<LogId> {
         let same_epoch = position.epoch == self.epoch;
         self.committed.filter(|committed| same_epoch && committed.index < position.next)

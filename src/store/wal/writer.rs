@@ -30,7 +30,7 @@ pub(super) struct Writer {
     files: Files,
     /// Where the log on disk ends, as of the last synced write.
     position: Position,
-    /// The committed id on disk.
+    /// The ID of the last committed entry, as it is recorded on disk.
     committed: Option<LogId>,
     /// Segments whose entries are all purged, and whose files wait to be reused or removed.
     unneeded: Vec<Arc<Segment>>,
@@ -70,7 +70,8 @@ impl Writer {
         MaxWait::UntilChores
     }
 
-    /// Whether [`Self::turn`] will sync when it is called with `next`.
+    /// Whether [`Self::turn`] is expected to sync the disk when it is called with `next`. The simulation uses this to add the
+    /// time of a sync.
     #[cfg(madsim)]
     pub(super) fn will_sync(&self, next: &Result<Vec<Queued>, LogDropped>) -> bool {
         !self.files.is_unmarked() || next.as_ref().is_ok_and(|batch| !batch.is_empty())
@@ -101,9 +102,9 @@ impl Writer {
             self.fail(batch, changes, &error);
             return ControlFlow::Break(());
         }
-        // Answer the newest change first. To openraft, a flushed append implies that all older appends are flushed too. In the
-        // other order, openraft would handle the oldest at once, and then wait a millisecond or two before it checks for the
-        // next.
+        // Answer the newest change first. To openraft, a flushed append implies that all older appends are flushed too, so this
+        // one answer covers the whole batch. If the oldest came first, openraft would handle it at once, and then wait a
+        // millisecond or two before it checks for the next.
         for queued in batch.into_iter().rev() {
             queued.change.answer(Ok(()));
         }
@@ -119,7 +120,8 @@ impl Writer {
         if is_last { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 
-    /// The newest committed id whose entry is on disk.
+    /// Returns the ID of the last committed entry if that entry is already on disk. Otherwise returns the committed ID that was
+    /// last written to disk.
     fn newest_committed(&self) -> Option<LogId> {
         self.shared.lock().view.committed_within(self.position).max(self.committed)
     }
@@ -152,7 +154,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Records that a batch is on disk and where its entries are, and wakes the appends that wait for space in the queue.
+    /// Updates the log's shared state after `batch` was synced: records that it is on disk, and the `locations` of its entries.
+    /// Then wakes the appends that wait for space in the queue.
     fn publish(&mut self, batch: &[Queued], locations: Vec<Location>) {
         let mut state = self.shared.lock();
         let State { view, catalog, queued_bytes, memory, .. } = &mut *state;
@@ -176,8 +179,11 @@ impl Writer {
         self.shared.drained.notify_waiters();
     }
 
-    /// Does one piece of idle work: writes the commit marker, prepares the next segment, or syncs the
-    /// committed ID.
+    /// Does the first of these idle tasks that is due:
+    ///
+    /// - Write the commit marker, which proves that the last write is on disk.
+    /// - Do one step of preparing the next segment.
+    /// - Sync the ID of the last committed entry.
     fn chore(&mut self) -> io::Result<()> {
         if self.files.is_unmarked() {
             return self.files.write_commit_marker(self.newest_committed(), Durability::Unsynced);

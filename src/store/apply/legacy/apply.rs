@@ -67,9 +67,9 @@ pub(crate) fn apply(applier: &mut Applier<'_>, command: &Command) -> Result<Answ
     Ok(answer)
 }
 
-/// Whether nothing has been written yet, so that release 0.1.0 would be at revision 0. Such a store is saved at revision 1, like
-/// an empty store of the current release. A new member starts with the same empty store, so it can apply the old log from its
-/// first entry.
+/// Whether nothing has been written yet, so that release 0.1.0 would be at revision 0. The revision alone does not show that,
+/// because such a store is saved at revision 1, like an empty store of the current release. A new member starts with that same
+/// empty store, so it can apply the old release's log from its first entry.
 fn is_unwritten(applier: &Applier<'_>) -> Result<bool, StateError> {
     let (revisions, sessions) = (applier.head.revisions, applier.head.sessions);
     Ok(revisions.current == Revision(1)
@@ -192,8 +192,8 @@ fn read_page(
     Ok(OpResult::Range { kvs, more })
 }
 
-/// Applies an old command about join tickets or members, by the same rules as the current requests. These commands had no
-/// session, so no reply is stored.
+/// Applies a command of release 0.1.0 about join tickets or members, by converting it to the matching current request. These
+/// commands belonged to no client session, so no reply is stored for retries.
 fn admit(applier: &mut Applier<'_>, op: &MemberOp) -> Result<WriteReply, Failure> {
     let bytes = Bytes::copy_from_slice;
     let supports = MIGRATED_VERSION.0;

@@ -145,8 +145,8 @@ pub(crate) enum MemberOp {
     RevokeTicket { id: [u8; 8] },
 }
 
-/// A reply in the format in which release 0.1.0 stored it in a client's session. Errors need no such type, because those that a
-/// session could store have the same encoding in the current release.
+/// A write's reply, in the format in which release 0.1.0 stored it in a client's session. There is no such legacy type for
+/// errors, because the errors that a session could store have the same encoding in the current release.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct WriteReply {
     pub(crate) revision: Revision,

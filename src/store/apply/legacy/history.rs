@@ -59,8 +59,8 @@ pub(crate) fn forget_all(applier: &mut Applier<'_>) -> Result<(), StateError> {
 }
 
 /// Computes the purge position, which is the ID of the last change that counts as purged. `oldest` is the first change that is
-/// still in the history. The position is just before `oldest` if that is in the revision `compacted`, and otherwise at the end
-/// of that revision. Returns `None` if nothing is compacted.
+/// still in the history. If `oldest` belongs to the revision `compacted`, the position is just before `oldest`. Otherwise, it is
+/// at the end of the revision `compacted`. Returns `None` if nothing is compacted.
 pub(crate) fn purge_position(compacted: Revision, oldest: Option<ChangeId>) -> Option<ChangeId> {
     let inside = oldest.filter(|oldest| oldest.revision == compacted);
     let sub = inside.map_or(u32::MAX, |oldest| oldest.sub.saturating_sub(1));

@@ -1,7 +1,9 @@
-//! Applies the restore steps that release 0.1.0 wrote to the log.
+//! Applies the steps of a backup restore that release 0.1.0 wrote to the Raft log.
 //!
-//! They follow the current rules, with two exceptions. The rows of a chunk have no time to live. And the step that raises the
-//! store's revision deletes the history of all keys at once.
+//! They are applied like the current release's steps, with two exceptions:
+//!
+//! - The rows in an uploaded chunk carry no time to live for a lease.
+//! - The step that raises the store's revision deletes the history of all keys at once.
 
 use aspen_model::{KvError, RestoreId, Revision};
 use bytes::Bytes;
@@ -20,7 +22,7 @@ const KEY_MAX_BYTES: usize = 4 * 1024;
 const VALUE_MAX_BYTES: usize = 1024 * 1024 - 8 * 1024;
 const VERSION_MAX: u64 = 1 << 62;
 
-/// Applies one step of a restore.
+/// Applies one step of a restore that release 0.1.0 wrote to the log.
 pub(crate) fn step(applier: &mut Applier<'_>, op: &RestoreOp) -> Result<WriteReply, Failure> {
     let answer = match op {
         RestoreOp::Begin { id, revision, replace } => applier.begin_restore(*id, *revision, *replace),

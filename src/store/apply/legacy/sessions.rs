@@ -1,8 +1,8 @@
 //! Applies writes that release 0.1.0 logged with a session, which keeps a retried write from being applied twice.
 //!
-//! The current session rules apply, with one exception: the size limit on stored replies counts their lengths in the encoding of
-//! 0.1.0. In that release this total decided which sessions were forgotten, and so which later writes were refused. Applying its
-//! log must give the same results. The total is kept in its own row of the table `meta`.
+//! The current session rules apply, with one exception: the total size of the stored replies is measured in the encoding of
+//! 0.1.0. In that release, the limit on this total decided which sessions were forgotten, and so which later writes were
+//! refused. Applying that release's log must give the same results. The total is kept in its own row of the table `meta`.
 
 use std::ops::Bound;
 
@@ -51,8 +51,9 @@ pub(crate) fn run_once(
     let answer = run(applier)?;
     applier.store_session(&session.id, session.sequence, revision_before, &answer);
     applier.tables.put_header(Table::Meta, REPLY_BYTES, &(bytes + old_length(&answer)));
-    // Set `first_stamp`, where the search for the least recently used session begins, to exactly that session's position. The
-    // migration of 0.1.0's data does the same, and applying the log must produce the same rows as the migration.
+    // The search for the least recently used session begins at `first_stamp`. Set it to exactly that session's position in the
+    // order of last use. The migration of 0.1.0's data does the same, and applying the log must produce the same rows as the
+    // migration.
     applier.head.sessions.first_stamp = oldest(applier)?.0;
     Ok(answer)
 }

@@ -1,8 +1,10 @@
 //! Restores the catalog of a backup, which holds its users, roles, clients and leases, including leases that have no keys.
 //!
 //! # Invariants
+//!
 //! - A restore removes no credential and no permission. The store's users, roles and clients stay as they are, and those of the
-//!   backup are added if their names are free. A user that an import left without a password gets the password from the backup.
+//!   backup are added if their names are free. An existing user that was imported from etcd without a password gets the password
+//!   from the backup.
 //! - A restore never disables authentication, and enables it only if the user root has the role root and can log in.
 //! - The catalog takes effect in the same commit as the keys, so the keys are never readable without the catalog's access rules.
 
@@ -89,7 +91,8 @@ impl Applier<'_> {
         }
     }
 
-    /// Removes the staged users, roles and clients, and returns their keys and rows for [`Table::Auth`].
+    /// Removes the users, roles and clients that a restore has uploaded but not yet committed. Returns them as keys and rows for
+    /// [`Table::Auth`].
     fn take_staged_auth(&mut self) -> Result<Vec<AuthRow>, StateError> {
         let mut staged = Vec::new();
         for row in self.tables.rows(Table::Meta, ALL_STAGED)? {

@@ -1,15 +1,16 @@
 //! Imports another store (the source) together with its revision numbers. Restored keys keep the source's revisions, and so do
-//! the source's later changes, which are copied here (mirrored). The source's clients can then resume their watches and
+//! the source's later changes, which are copied (mirrored) to this store. The source's clients can then resume their watches and
 //! comparisons on this store.
 //!
 //! If keeping the revisions could mislead this store's own clients, the revision jumps ahead as in any restore, and the history
 //! is compacted. The clients of both stores then have to read again.
 //!
 //! # Invariants
-//! - The store's revision never falls, and a key never gets a `mod_revision` at or below one that it had here.
-//! - If the store continues the source's revisions, every key has the source's `mod_revision`.
-//! - A key keeps the source's `create_revision` and version in any case, so locks and elections keep their order.
-//! - A mirrored change never overwrites what a client has written here.
+//!
+//! - This store's revision never falls, and each new `mod_revision` of a key is above all that the key has had in this store.
+//! - If this store continues the source's revisions, every key has the source's `mod_revision`.
+//! - A key always keeps the source's `create_revision` and version, so locks and elections keep their order.
+//! - A mirrored change never overwrites what a client has written in this store.
 
 use std::collections::BTreeSet;
 
@@ -31,9 +32,12 @@ use crate::mvcc::table::Table;
 /// stable.
 const FIRST_MIRRORED_SUB: u32 = 1 << 31;
 
-/// Whether the restored store may continue from the backup's revision, instead of jumping to a much higher one. The restore must
-/// have asked for that while the store was empty, and every key must have kept its revision. The store must also be below the
-/// backup's revision, or at it if the backup has no keys.
+/// Whether the restored store may continue from the backup's revision, instead of jumping to a much higher one. All of these
+/// must hold:
+///
+/// - The restore asked for that while the store was empty.
+/// - The store's revision at that time was below the backup's. It may also be equal if the backup has no keys.
+/// - Every restored key has kept the `mod_revision` that it has in the backup.
 pub(super) fn may_continue(restoring: &Restoring, catalog: &StagedCatalog) -> bool {
     let is_unused = |own: Revision| {
         own < restoring.backup_revision || (own == restoring.backup_revision && restoring.staged.keys == 0)
@@ -42,9 +46,9 @@ pub(super) fn may_continue(restoring: &Restoring, catalog: &StagedCatalog) -> bo
 }
 
 impl Applier<'_> {
-    /// Whether a restored key may keep the `mod_revision` that it has in the backup. That is allowed only if this store's
-    /// history proves that the key was absent here from that revision on. This store is empty now, so the check looks at the
-    /// key's last deletion. A compacted revision proves nothing.
+    /// Whether a restored key may keep the `mod_revision` that it has in the backup. It may only if this store's history proves
+    /// that the key has not existed in this store at that revision or later. The store is empty now, so it suffices that any
+    /// deletion of the key came before that revision. If that revision is compacted, there is no proof.
     pub(super) fn may_keep_revision(&self, row: &BackupRow<'_>) -> Result<bool, StateError> {
         if row.mod_revision <= self.head.revisions.compacted {
             return Ok(false);

@@ -17,8 +17,8 @@ use crate::mvcc::table::Table;
 use crate::mvcc::tables::Tables;
 use crate::mvcc::{auth, encoding};
 
-/// The size limit of a backup's catalog, which is held in memory. A cluster's maximum number of leases takes a third of this,
-/// and the rest is enough for 100,000 users.
+/// The size limit of a backup's catalog (its leases, users, roles and clients), which is held in memory. As many leases as a
+/// cluster can hold take a third of this, and the rest is enough for 100,000 users.
 pub(super) const CATALOG_MAX_BYTES: usize = 32 * 1024 * 1024;
 
 /// Collects the leases, users, roles and clients of a state. Leases that are being revoked are left out. A backup records such a

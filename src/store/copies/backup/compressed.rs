@@ -25,7 +25,8 @@ use crate::files::format::blocks::{ChunkWriter, SNAPSHOT_CHUNK_MAX_BYTES};
 use crate::files::format::packed::{self, Value};
 use crate::mvcc::encoding::as_bytes;
 
-/// The most bytes that a chunk's rows may take once they are decompressed. Readers enforce this limit, so it must stay stable.
+/// The most bytes that a chunk's rows may take once they are decompressed, unless the chunk has only one row. Readers enforce
+/// this limit, so it must stay stable.
 pub(crate) const EXPANDED_MAX_BYTES: usize = 256 * 1024;
 
 const _: () = assert!(EXPANDED_MAX_BYTES <= SNAPSHOT_CHUNK_MAX_BYTES);

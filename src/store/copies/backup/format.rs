@@ -57,8 +57,8 @@ fn describe(error: &BlockError) -> String {
     }
 }
 
-/// A verified part of a backup. Whatever the file's format, its rows, checksums and totals are converted to those of format 3,
-/// which is uncompressed.
+/// A verified part of a backup. Whatever the file's format, the part is returned in format 3: its rows are uncompressed, and its
+/// checksums and totals describe those uncompressed rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decoded {
     /// The backup's header.
@@ -78,7 +78,7 @@ pub enum Decoded {
     End(BackupTotals),
 }
 
-/// The layout of all rows of a file.
+/// How the rows of a backup file are encoded. All rows of one file have the same layout.
 #[derive(Clone, Copy, Debug)]
 enum Layout {
     /// The layout of release 0.1.0.
@@ -93,7 +93,7 @@ pub struct BackupDecoder {
     input: BytesMut,
     header: Option<BackupHeader>,
     catalog: Option<BackupCatalog>,
-    /// The layout of the rows. In format 1 it is unknown until the first chunk.
+    /// The layout of the rows. Format 1 has two possible layouts, so for that format this is `None` until the first chunk is decoded.
     layout: Option<Layout>,
     /// The running key count, chunk count and checksum of the chunks as the file stores them. They are compared with the file's
     /// trailer.

@@ -43,7 +43,8 @@ async fn next_part(
     }
 }
 
-/// Splits a large block of converted bytes into chunks for sending, because the receiver's timeout applies to each chunk.
+/// Splits a large block of converted bytes into smaller chunks for sending, because the receiver times out if a single chunk
+/// takes too long to arrive.
 fn split(mut part: Bytes) -> impl Iterator<Item = Bytes> {
     iter::from_fn(move || (!part.is_empty()).then(|| part.split_to(part.len().min(EXPANDED_MAX_BYTES))))
 }

@@ -18,9 +18,9 @@ use crate::mvcc::leases;
 use crate::mvcc::listing::Scan;
 use crate::mvcc::tables::Tables;
 
-/// The time to live that a backup records for a lease whose real one is no longer known. This happens in a backup of an earlier
-/// revision, if the lease has ended since. After a restore, this is enough time for a holder that is still running to renew the
-/// lease.
+/// The time to live that a backup records for a lease whose real time to live is no longer known. This happens in a backup of an
+/// earlier revision, if the lease has ended since. After a restore, it gives a holder that is still running enough time to renew
+/// the lease.
 pub const UNRECORDED_LEASE_TTL_S: u64 = 60;
 
 /// Writes a backup of the keys as they were at `revision`. It scans them twice, first to count them for the header.

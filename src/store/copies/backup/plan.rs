@@ -19,7 +19,7 @@ pub struct BackupPlan {
     pub origin: BackupOrigin,
     /// The earlier revision to back up, or `None` for the newest one.
     pub revision: Option<Revision>,
-    /// Whether to compress keys, and values that are not stored compressed.
+    /// Whether to compress keys and values. A value that the store already holds compressed stays compressed either way.
     pub compresses: bool,
 }
 

@@ -1,15 +1,16 @@
 //! Prefetches the values for a large backup with sequential reads instead of random ones.
 //!
-//! A backup is ordered by key, but values are stored by revision, so each value would take a random read. Instead, this module
-//! lists a batch of keys and reads their rows in revision order. It writes the rows to a temporary file in runs, each sorted by
-//! key. Each run covers one range of revisions, so a key's revision tells which run holds its row. The backup then reads every
-//! run front to back.
+//! A backup is ordered by key, but the database stores values by revision, so each value would take a random read. Instead, this
+//! module lists a batch of keys and reads their rows in revision order. It writes the rows to a temporary file in runs, each
+//! sorted by key. Each run covers one range of revisions, so a key's revision tells which run holds its row. The backup then
+//! reads every run front to back.
 //!
 //! # Invariants
-//! - The read-ahead is only a cache. A row that it lacks, or that fails its checksum, is read from the state. So the backup has
-//!   the same bytes with any timing, and a corrupt temporary file never counts as a corrupt state.
-//! - Sorting pauses regularly, and the backup then sends some keys directly from the state, so that the receiver does not time out.
-//! - The temporary file is deleted before the disk gets too full for writes.
+//!
+//! - The prefetched rows are only a cache. A row that is missing there, or that fails its checksum, is read from the database.
+//!   So the backup's bytes do not depend on timing, and a corrupt temporary file never counts as a corrupt database.
+//! - Sorting pauses regularly, and the backup then sends some keys directly from the database, so that the receiver does not time out.
+//! - The temporary file is deleted before the disk gets too full for clients' writes.
 
 mod runs;
 #[cfg(test)]
@@ -34,15 +35,16 @@ use crate::mvcc::read::ValueRow;
 use crate::mvcc::table::Table;
 use crate::mvcc::tables::Tables;
 
-/// How long the read-ahead sorts rows before it pauses to let the backup send data. This is also how long a disconnected
-/// receiver can go unnoticed.
+/// How long the read-ahead sorts prefetched rows before it pauses to let the backup send data. Nothing is sent while it sorts,
+/// so a disconnected receiver can go unnoticed for this long.
 const SORT_SLICE: Duration = Duration::from_secs(1);
 
-/// During each pause in sorting, the backup reads this many bytes directly from the state. That fills a chunk in any backup
-/// format, so each pause sends something to the receiver.
+/// During each pause in the sorting of prefetched rows, the backup reads this many bytes directly from the database. That fills
+/// a chunk in any backup format, so each pause sends something to the receiver.
 const BETWEEN_SLICES_BYTES: usize = 2 * SNAPSHOT_CHUNK_MAX_BYTES;
 
-/// The number of rows that one step scans while it lists a batch's keys. The time limit `SORT_SLICE` is checked after each step.
+/// The read-ahead lists the keys to prefetch in steps, each of which scans this many rows. The time limit `SORT_SLICE` is
+/// checked after each step.
 const LIST_STEP_ROWS_COUNT: usize = 1024;
 
 /// The disk's free space is checked again each time the backup has written this many bytes.
@@ -52,16 +54,17 @@ const SPACE_CHECK_INTERVAL_BYTES: usize = 8 * 1024 * 1024;
 /// between two checks of the free space.
 const SPACE_MARGIN_BYTES: u64 = 64 * 1024 * 1024;
 
-/// The smallest useful read buffer for each sorted run in the temporary file. With smaller buffers, reading the runs would cause
-/// as much random I/O as reading the state, so the read-ahead is not used.
+/// The smallest useful read buffer for each sorted run in the temporary file. If memory allows only smaller buffers, the
+/// read-ahead is not used: reading the runs would cause as much random I/O as reading the database.
 const RUN_BUFFER_MIN_BYTES: u64 = 8 * 1024;
 
-/// The read-ahead is used only if the state's file has at most this many bytes per key. Above that, values are long or far
-/// apart, and sorting saves no reads.
+/// The read-ahead is used only if the database file's size divided by its number of keys is at most this. Above that, values are
+/// long or far apart, and prefetching them saves no reads.
 const FILE_BYTES_PER_KEY_MAX: u64 = 32 * 1024;
 
-/// The read-ahead's memory is divided by this number to get the size of one sorted run of rows. The remaining memory first holds
-/// the list of a batch's keys, and later the read buffers of the runs.
+/// The read-ahead's memory is divided by this number to get the size of one run, a group of rows that is sorted in memory. The
+/// remaining memory first holds the list of keys to prefetch, and later the buffers for reading the runs back from the temporary
+/// file.
 const RUN_MEMORY_DIVISOR: usize = 4;
 
 /// Returns how many bytes of memory a backup's read-ahead should use, given the state's file size, key count and cache size.
@@ -86,7 +89,7 @@ pub(crate) struct ReadAhead {
     /// The scan that lists the keys of the current batch. It is `None` once they are all listed.
     scan: Option<Scan>,
     listed_count: u32,
-    /// The keys of the batch whose rows have not been read for sorting yet.
+    /// The keys of the current batch whose rows still have to be prefetched.
     wanted: Vec<Wanted>,
     /// The position in the batch of the key that the backup needs next.
     next_rank: u32,
@@ -96,8 +99,8 @@ pub(crate) struct ReadAhead {
     unchecked_bytes: usize,
 }
 
-/// A row that the backup needs: the ID of the change that wrote it, and its key's position in the batch. The ID's fields are
-/// inlined, because a nested [`ChangeId`] would add padding that makes this struct 50% larger.
+/// A row to prefetch: the ID of the change that wrote it, and its key's position in the current batch of keys. The ID's fields
+/// are inlined, because a nested [`ChangeId`] would add padding that makes this struct 50% larger.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Wanted {
     revision: Revision,

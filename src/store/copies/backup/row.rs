@@ -20,8 +20,8 @@ const _: () = assert!(
         <= limits::ENTRY_MAX_BYTES
 );
 
-/// The limits on the key and the value of a restored row. They decide whether a logged request is accepted or refused, so they
-/// must never change.
+/// The size limits on the key and the value of a restored row. They must never change, because they decide whether a request
+/// that is already in the log is accepted or refused.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RowLimits {
     key_max_bytes: usize,

@@ -1,4 +1,4 @@
-//! A backup that is sent from a temporary file while that file grows.
+//! Sends a backup from a temporary file while the backup is still being written to that file.
 
 use std::io::{self, Write};
 
@@ -8,14 +8,14 @@ use futures::{Stream, TryStreamExt};
 use crate::copies::snapshot::files::TemporaryFile;
 use crate::copies::snapshot::growing::{GrowingFile, GrowingWriter};
 
-/// The reading side of a backup that may still be growing.
+/// Reads a backup from a temporary file to which it may still be being written.
 #[derive(Debug)]
 pub struct GrowingBackup {
     file: GrowingFile,
     temporary: TemporaryFile,
 }
 
-/// Returns the writing and the reading side of a backup that `writer` writes to `temporary`.
+/// Sets up a backup that can be read while `writer` is still writing it to `temporary`. Returns the writing side and the reading side.
 pub(crate) fn growing<W: Write>(temporary: TemporaryFile, writer: W) -> (GrowingWriter<W>, GrowingBackup) {
     let (published, file) = GrowingFile::begin(temporary.reader(), writer);
     (published, GrowingBackup { file, temporary })

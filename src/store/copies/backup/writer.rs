@@ -112,8 +112,9 @@ impl<W: Write> StateWriter<W> {
         self.chunks.push(&row, value.form)
     }
 
-    /// Takes a key's row from the read-ahead, which prefetches rows through a temporary file. A failure to read the state ends
-    /// the backup. Any other error only turns the read-ahead off.
+    /// Takes a key's row from the read-ahead, which prefetches rows through a temporary file. Returns `None` if the row was not
+    /// prefetched. An error in reading the database is returned, and ends the backup. Any other error only turns the read-ahead
+    /// off.
     fn read_ahead(
         &mut self,
         tables: &Tables,
@@ -193,7 +194,8 @@ impl<W: Write> BackupWriter<W> {
     /// Writes the last chunk and the trailer. Nothing may be written afterwards.
     ///
     /// # Errors
-    /// Those of the output, and `InvalidData` if the header declares another number of keys.
+    ///
+    /// The I/O errors of the underlying writer, and `InvalidData` if the number of keys written differs from the number in the header.
     pub fn finish(&mut self) -> io::Result<()> {
         let (declared, count) = (self.declared_keys, self.rows.count);
         if declared != count {

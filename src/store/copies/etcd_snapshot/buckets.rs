@@ -33,8 +33,9 @@ pub(super) const AUTH_REVISION: &[u8] = b"authRevision";
 // The bucket for data that only Aspen reads. Users keep exported snapshots, so the names of this bucket and its two keys must
 // stay stable.
 pub(super) const ASPEN: &[u8] = b"aspen";
-/// The key of a `BackupCatalog` that holds Aspen's clients, the user `root`, and whether authentication was on. The export may
-/// change the last two in etcd's own buckets, so this keeps their original values.
+/// The key under which the `aspen` bucket stores a `BackupCatalog` with Aspen's clients, the user `root`, and whether
+/// authentication was on. An export may write a different `root` user and authentication flag to etcd's own buckets, so this row
+/// keeps the originals.
 pub(super) const ASPEN_ACCESS: &[u8] = b"access";
 /// The key of a postcard-encoded `BackupOrigin`, which says where and when the snapshot was exported.
 pub(super) const ASPEN_ORIGIN: &[u8] = b"origin";

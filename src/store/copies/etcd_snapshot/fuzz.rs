@@ -1,4 +1,5 @@
-//! Converts, exports and repairs etcd snapshots for the fuzz target.
+//! Helpers for the fuzz target of etcd snapshots: they convert a snapshot to a backup, export a snapshot, and correct the
+//! checksums of a fuzzed one.
 
 use std::io::Cursor;
 
@@ -14,7 +15,7 @@ use crate::mvcc::tables::Tables;
 /// The page size of the fuzzer's snapshots. It is small, so that even small files have deep trees.
 const PAGE_BYTES: usize = 512;
 
-/// The backup that a snapshot is converted into.
+/// Converts an etcd snapshot in memory. Returns the bytes of the resulting Aspen backup, and the conversion's outcome.
 pub(crate) fn convert(snapshot: &[u8]) -> Result<(Vec<u8>, Converted), ReadError> {
     let mut backup = Vec::new();
     let converted =

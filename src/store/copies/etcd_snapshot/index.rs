@@ -1,5 +1,5 @@
-//! An index that finds the newest row of each key in an etcd snapshot, in key order. The conversion needs it because etcd sorts
-//! its rows by revision, while an Aspen backup sorts them by key.
+//! An index that finds the newest row of each key in an etcd snapshot, in key order. Converting the snapshot to an Aspen backup
+//! needs it, because etcd sorts its rows by revision, while a backup sorts them by key.
 //!
 //! The index is a redb database in a temporary file, because even the keys without their values may not fit into memory. Its one
 //! transaction is never committed.

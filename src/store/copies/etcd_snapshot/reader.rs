@@ -35,7 +35,7 @@ pub const START_BYTES: usize = HEADER_BYTES + MAGIC.len();
 /// The length of the SHA-256 at the end.
 pub(super) const CHECKSUM_BYTES: usize = 32;
 
-/// etcd's tools assume that a file ends with a checksum if its length is a multiple of this number plus `CHECKSUM_BYTES`.
+/// etcd's tools assume that a file ends with a checksum if its length modulo this number equals `CHECKSUM_BYTES`.
 const SECTOR_BYTES: u64 = 512;
 
 /// Bytes that are hashed at a time.
@@ -132,7 +132,8 @@ fn verify(
     if hash.finalize()[..] == stored { Ok(()) } else { Err(ReadError::Checksum) }
 }
 
-/// The overall percentage, given the progress within one of the three passes.
+/// Returns the overall progress in percent of a conversion, which reads the snapshot in three passes. `pass` counts from 0, and
+/// `done` of `total` is the progress within that pass.
 fn percent(pass: u64, done: u64, total: u64) -> u64 {
     (100 * pass + done.saturating_mul(100) / total.max(1)) / 3
 }
@@ -170,8 +171,8 @@ impl<R: Read + Seek> Conversion<'_, R> {
         catalog.users.retain(|user| user.name != ROOT);
         catalog.users.extend(root);
         catalog.users.sort_unstable_by(|left, right| left.name.cmp(&right.name));
-        // Aspen exported this snapshot, and that cluster may have accepted more writes since. So a restore must not continue
-        // from the snapshot's revision, which would reuse their revisions.
+        // An Aspen cluster exported this snapshot, and may have accepted more writes since. So clear `keeps_revisions`: a
+        // restore that continued from the snapshot's revision would reuse the revisions of those writes.
         Ok((BackupCatalog { keeps_revisions: false, clients, auth_enabled, ..catalog }, Some(origin)))
     }
 

@@ -27,9 +27,9 @@ const PAGE_BYTES: u32 = 4096;
 pub struct Export {
     /// Where and when the snapshot is made.
     pub origin: BackupOrigin,
-    /// The bcrypt hash of a password for etcd's `root` user. It is set if this node restricts access by means other than users,
-    /// which etcd cannot do. If it is set and the state has authentication off, the export turns authentication on and gives
-    /// `root` this password.
+    /// The bcrypt hash of a password for etcd's `root` user. It is set if this node restricts access by some means other than
+    /// user accounts, because etcd has no such means. If it is set and user authentication is off in the state, the export turns
+    /// authentication on and gives `root` this password.
     pub root_password: Option<Bytes>,
 }
 
@@ -79,7 +79,8 @@ impl Export {
         database.finish()
     }
 
-    /// Fills the bucket `aspen` with the data that `aspen restore` needs and that etcd's own buckets cannot hold.
+    /// Fills the `aspen` bucket with the data that `aspen restore` needs and that etcd's own buckets cannot hold: the clients,
+    /// the original `root` user and authentication flag, and the snapshot's origin.
     fn write_own(&self, catalog: &BackupCatalog, tree: &mut Tree<'_, impl Write>) -> io::Result<()> {
         let access = BackupCatalog {
             users: catalog.users.iter().filter(|user| user.name == ROOT).cloned().collect(),
@@ -111,8 +112,8 @@ fn write_changes(tables: &Tables, tree: &mut Tree<'_, impl Write>, last: &mut Re
 }
 
 /// Adds a placeholder row with an empty key at revision `current`, if the last change has a lower revision. `etcdutl snapshot
-/// restore --bump-revision` needs this row, because it bumps the revision of the last row. That command also adds a row of this
-/// kind.
+/// restore --bump-revision` needs this row, because it computes the new revision from that of the last row. That command adds
+/// such a placeholder itself too.
 fn write_jump(current: Revision, last_change: Revision, tree: &mut Tree<'_, impl Write>) -> io::Result<()> {
     if last_change >= current {
         return Ok(());
@@ -120,9 +121,9 @@ fn write_jump(current: Revision, last_change: Revision, tree: &mut Tree<'_, impl
     tree.put(&ChangeKey { revision: current, sub: 0, is_deletion: false }.encode(), &[])
 }
 
-/// Writes the compacted revision to etcd's `meta` bucket. etcd starts at the compacted revision or at the revision of its last
-/// change, whichever is higher. If both are below the state's current revision, the current revision is written as the compacted
-/// one. That loses the history, but keeps etcd from starting at a lower revision.
+/// Writes the compacted revision to etcd's `meta` bucket. If the last change is older than the state's current revision, the
+/// current revision is written as the compacted one instead. That loses the history, but keeps etcd from starting at a lower
+/// revision: etcd starts at the compacted revision or at that of its last change, whichever is higher.
 fn write_compaction(
     revisions: Revisions,
     last_change: Revision,

@@ -1,13 +1,14 @@
-//! The snapshot directory, which holds at most one current snapshot, and temporary files.
+//! The snapshot directory, which holds temporary files and at most one current snapshot.
 //!
 //! A snapshot is written under a temporary name, synced, and renamed. It must never have its final name before it is complete.
-//! Older snapshots are then unlinked, but one that is being sent stays readable through its open file. At most one partly
-//! received file is kept. It is removed when a transfer of another snapshot begins, or when a snapshot exists that covers at
-//! least as many log entries.
+//! After the rename, older snapshots are unlinked, but one that is being sent stays readable through its open file.
 //!
-//! A durable checkpoint of the state database can serve as Raft's snapshot, without any file here. Raft still purges the log up
-//! to that checkpoint. A snapshot file is then written only when another member needs one, and is sent while it is still being
-//! written.
+//! At most one partly received snapshot file is kept. It is removed when a transfer of another snapshot begins, or when a
+//! snapshot exists that covers at least as many log entries.
+//!
+//! A durable checkpoint (the state database as last synced to disk) can serve as Raft's snapshot, without any file here. Raft
+//! still purges the log up to that checkpoint. A snapshot file is then written only when another member needs one, and is sent
+//! while it is still being written.
 
 use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
@@ -40,7 +41,8 @@ pub(crate) struct SnapshotDir {
     /// The metadata of the last durable checkpoint of the state that served as Raft's snapshot in place of a snapshot file. Any
     /// snapshot in `current` is at least as new as this checkpoint.
     checkpoint: Mutex<Option<SnapshotMeta>>,
-    /// The snapshot that is being written. It is a copy of a durable checkpoint.
+    /// The snapshot whose file is being written, if any. It is a copy of a durable checkpoint of the state database, and can
+    /// already be sent to peers.
     growing: watch::Sender<Option<(SnapshotMeta, SnapshotData)>>,
     /// Held while the current snapshot is replaced.
     keeping: Mutex<()>,
@@ -96,10 +98,11 @@ impl SnapshotDir {
         self.lock().clone()
     }
 
-    /// Returns the snapshot that Raft should use. In order of preference, that is:
+    /// Returns the snapshot that Raft should use. That may be a checkpoint of the state database, which `keep_checkpoint`
+    /// records in place of a file. In order of preference, it returns:
     ///
     /// - the current snapshot file;
-    /// - the snapshot file that is being written, if it is at least as new as the checkpoint that serves as Raft's snapshot;
+    /// - the snapshot file that is being written, if it is at least as new as the recorded checkpoint;
     /// - that checkpoint's metadata, without a file.
     pub(crate) fn current_or_checkpoint(&self) -> Option<(SnapshotMeta, SnapshotData)> {
         let growing = self.growing.borrow().clone();
@@ -160,8 +163,8 @@ impl SnapshotDir {
         self.path.join(format!("{:020}.{TEMPORARY}", unique_number()))
     }
 
-    /// Returns a `SpillArea`, which a large write uses to move its changes from memory to a temporary file in this directory
-    /// once they exceed `threshold_bytes`.
+    /// Returns a `SpillArea` in this directory. A large write uses it to move its changes from memory to a temporary file once
+    /// they exceed `threshold_bytes`.
     pub(crate) fn spill_area(self: &Arc<Self>, threshold_bytes: usize) -> SpillArea {
         let dir = self.clone();
         SpillArea {

@@ -25,8 +25,8 @@ use crate::types::SnapshotMeta;
 const MAGIC: Magic = *b"ASPENSNP";
 const VERSION: u32 = 2;
 /// The snapshot format version that release 0.1.1 reads. The layout is the same as for `VERSION`. Snapshots are written with
-/// this number while the cluster version is 1, because some members may then run release 0.1.1. Release 0.1.0 used the same
-/// number for different tables, but the migration from 0.1.0 deletes those snapshots.
+/// this number while the cluster version is 1, because some members may then run release 0.1.1. Release 0.1.0's snapshots have
+/// this number too, but different tables. The migration from 0.1.0 deletes them.
 const FIRST_VERSION: u32 = 1;
 
 /// Why bytes are not a usable snapshot.

@@ -19,8 +19,8 @@ use crate::runtime;
 /// Bytes of a snapshot or backup that are read and sent at a time.
 pub const SNAPSHOT_PIECE_BYTES: usize = 256 * 1024;
 
-/// Bytes that are evicted from the page cache at a time. Eviction also stays this far behind the reader,
-/// because dirty pages cannot be evicted.
+/// A snapshot's or backup's file is evicted from the page cache in units of this many bytes as it is read. Eviction also stays
+/// this far behind the reader, because dirty pages cannot be evicted.
 const EVICT_BYTES: u64 = 2 * STEP_MAX_BYTES as u64;
 
 /// The writer's progress: how many bytes it has written, and whether it has finished.

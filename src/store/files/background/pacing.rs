@@ -1,15 +1,16 @@
-//! Decides how large the next step of background work is, and how long to pause before it. It reads no clock.
+//! Decides how large the next step of background work is, and how long to pause before it. This module reads no clock.
 //!
 //! While the Raft log is being written, steps are short, because a log sync has to wait until the current step's bytes are on
-//! disk. Any time that log syncs take beyond their usual duration counts as a debt, which the work pays off by pausing. This
-//! also covers delays that the work causes through another process, such as a snapshot's receiver on the same disk.
+//! disk. If log syncs take longer than usual, the extra time counts as a debt, which the work pays off by pausing. This also
+//! covers delays that the work causes indirectly, for example if another process on the same disk receives the snapshot that the
+//! work sends.
 //!
 //! # Invariants
 //!
 //! - There is no pause while the log is idle.
 //! - A pause is at most a fixed multiple of the step's duration or of `STEP_TARGET`, so the work finishes under any load.
-//! - Pauses prolong the work, and the state grows meanwhile. Once that growth reaches a limit (the allowance), there are no more
-//!   pauses.
+//! - Pauses prolong the work, and the state's files grow meanwhile. Once that growth reaches a limit (the allowance), there are
+//!   no more pauses.
 
 use std::time::Duration;
 
@@ -26,13 +27,13 @@ const STEP_TARGET: Duration = Duration::from_millis(10);
 /// Time without a sync after which the log counts as idle.
 const IDLE_AFTER: Duration = Duration::from_millis(250);
 
-/// Limits the total delay that background work may add to the Raft log's syncs, to the elapsed time divided by this number. The
-/// work pauses to stay below that limit.
+/// Background work may delay the Raft log's syncs by a total of at most the elapsed time divided by this number. The work pauses
+/// to stay below that limit.
 const LOG_DELAY_DIVISOR: u32 = 4;
 
 /// The shortest pause after a step of background work is the step's duration divided by this number. This minimum leaves CPU
-/// time for client requests. It is needed because longer pauses depend on log sync times, which do not show that requests are
-/// waiting for a core.
+/// time for client requests. Otherwise pauses would depend only on log sync times, which do not reveal that requests are waiting
+/// for a core.
 const PAUSE_MIN_DIVISOR: u32 = 4;
 
 /// The longest pause, as a multiple of a step's duration. Pauses need a limit, because the log's syncs may be slow for reasons
@@ -42,19 +43,21 @@ const PAUSE_MAX_FACTOR: u32 = 4;
 /// The shortest pause of low-priority (unhurried) work, as a multiple of a step's duration.
 const UNHURRIED_PAUSE_FACTOR: u32 = 9;
 
-/// Caps both a single pause and the total pause time that background work can owe for having delayed log syncs. The cap keeps
-/// one disk stall from slowing the work for long, and keeps a snapshot's receiver from timing out during a pause.
+/// Upper limit on a single pause of background work, and on the debt: the pause time that the work still owes for having delayed
+/// log syncs. The limit keeps one disk stall from slowing the work for long. It also keeps a snapshot's receiver from timing out
+/// during a pause.
 const DEBT_MAX: Duration = Duration::from_secs(1);
 
 /// Limits how much the state may grow during a background job before the job stops pausing. The limit is the size of the state's
 /// file divided by this number. Disks are sized for far more growth than that.
 const ALLOWANCE_DIVISOR: u64 = 4;
 
-/// However small the state is, it may grow by this much before background work stops pausing. It is about the size of two checkpoints.
+/// However small the state is, it may grow by this much before background work stops pausing. That is about as much as two
+/// checkpoints of the state database write.
 const ALLOWANCE_MIN_BYTES: u64 = 64 * 1024 * 1024;
 
-/// Background work stops pausing, at the latest, when the state's growth reaches the spare disk space divided by this number.
-/// The rest of that space is a margin, because both the state's file and the log grow, and keep growing after the pauses end.
+/// Background work stops pausing, at the latest, when the state has grown by the spare disk space divided by this number. The
+/// rest of the spare space is a margin: both the state's file and the log grow, and they keep growing after the pauses end.
 const SPARE_DIVISOR: u64 = 4;
 
 /// The measurements of one step of background work, including the pause before it.

@@ -14,8 +14,9 @@ use super::pacing::{Step, ThrottlePolicy};
 use crate::files::durability::fsync_monitor::{LogSyncs, SyncedFile};
 use crate::files::durability::watermarks::Watermarks;
 
-/// Counters from which a throttle computes how much the node's files have grown during background work. The state's file grows
-/// because the work keeps a read view open, which prevents the reuse of pages. The log grows because it is not purged meanwhile.
+/// Counters from which a throttle computes how much the node's files have grown during background work. The state's database
+/// file grows because the work keeps a read transaction open, which prevents the reuse of pages. The Raft log grows because it
+/// is not purged meanwhile.
 #[derive(Debug, Default)]
 pub(crate) struct Sizes {
     /// The size of the state's database file when it was last measured.

@@ -51,8 +51,8 @@ struct Checked {
     sums: RwLock<Vec<AtomicU32>>,
     /// The first error that was returned to the database.
     failure: OnceLock<(io::ErrorKind, String)>,
-    /// The `Watermarks` whose sync monitor gets the durations of this file's writes and syncs, and the name to report them
-    /// under. It is set once this file is in use as the state's database.
+    /// Where to report the durations of this file's writes and syncs: to the sync monitor in the `Watermarks`, under the given
+    /// name. This is set once the file is in use as the state's database.
     timed: OnceLock<(Arc<Watermarks>, SyncedFile)>,
     unsynced: Mutex<Unsynced>,
     /// redb's own page checksums, against which each page is verified at its first read. They are set only if the whole file was
@@ -60,7 +60,7 @@ struct Checked {
     pages: OnceLock<PageChecksums>,
 }
 
-/// The result of one step of a scrub.
+/// The result of one step of a scrub, which rereads the file's blocks and compares them with their checksums.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ScrubbedBlocks {
     /// The next block to scrub, or `None` at the end of the file.
@@ -189,7 +189,8 @@ impl Checked {
 
     /// Stores the checksums of consecutive blocks, and grows the table if necessary.
     fn set(&self, offset: u64, new: impl ExactSizeIterator<Item = u32>) {
-        // If only a part of a block is written, its checksum is forgotten, so reads do not verify that block.
+        // Round `offset` down to the start of its block. If a write covers only part of a block, the caller passes `UNKNOWN` as
+        // its checksum, so reads do not verify that block.
         let first =
             usize::try_from(offset / BLOCK_BYTES as u64).expect("a file has fewer blocks than memory bytes");
         self.make_room(first + new.len());
@@ -232,8 +233,8 @@ impl Checked {
         }))
     }
 
-    /// Stores the checksums of blocks that were read for the first time. Only redb's own reads may call this. The background
-    /// scrub must not, because it may read a page that is being written.
+    /// Stores the checksums of blocks that were read for the first time. Call this only for reads that redb makes. The
+    /// background scrub must not call it, because the scrub may read a page that is being written.
     fn learn(&self, offset: u64, bytes: &[u8], before: &[u32]) {
         let Some(first) = block_of(offset).filter(|_| before.contains(&UNKNOWN)) else { return };
         self.make_room(first + before.len());
@@ -282,7 +283,8 @@ impl Checked {
         })
     }
 
-    /// Runs a write to the file, reports it to the sync monitor if there is one, and records its failure.
+    /// Runs `write` on the file, and remembers its error if that is the file's first. If `time_as` was called, the sync monitor
+    /// tracks how long the write is in progress.
     fn write<T>(
         &self,
         write: impl FnOnce(&dyn StorageBackend) -> Result<T, BackendError>,
@@ -295,8 +297,8 @@ impl Checked {
 
     fn sync(&self) -> Result<(), BackendError> {
         let unsynced = std::mem::take(&mut *self.unsynced());
-        // Skip the stepwise write-back until the file is in use, which is when `timed` is set. Write-back opens the file by
-        // `path`, and until then a new file still has its temporary name.
+        // Write the unsynced data back to the disk in small steps before the sync, but only once the file is in use, which is
+        // when `timed` is set. Write-back opens the file by `path`, and until then a new file still has its temporary name.
         if let Some((disk, (watermarks, file))) = self.disk.as_ref().zip(self.timed.get()) {
             for step in unsynced.steps() {
                 watermarks.syncs().watch(*file, || disk.write_back(&self.path, step));

@@ -21,7 +21,7 @@ const BLOCK_BYTES: u64 = 4096;
 const LEAF: u8 = 1;
 const BRANCH: u8 = 2;
 
-/// Bits of the header's state byte.
+/// Flags in the state byte of a redb file's header.
 const SECOND_COMMIT_IS_PRIMARY: u8 = 1;
 const NEEDS_RECOVERY: u8 = 2;
 const WAS_TWO_PHASE: u8 = 4;
@@ -62,8 +62,8 @@ pub(super) struct PageChecksums {
 
 #[derive(Debug, Default)]
 struct Expected {
-    /// The expected checksum of each page, indexed by the number of the page's first block. `tree_numbers` uses the same index.
-    /// It holds the position of the page's tree in `trees`, counted from one, or 0 if no checksum is known.
+    /// The expected checksum of each page, indexed by the number of the page's first block. At the same index, `tree_numbers`
+    /// holds the position of the page's tree in `trees`, counted from one, or 0 if no checksum is known.
     checksums: Vec<u32>,
     tree_numbers: Vec<u8>,
     trees: Vec<Tree>,
@@ -203,7 +203,8 @@ fn pointers(page: &[u8], tree: Tree) -> Option<Vec<Pointer>> {
     let mut roots = Vec::new();
     if tree == Tree::Tables {
         for number in 0..count {
-            // A value begins where the one before it ends, and the first one where the last key ends.
+            // Each value in this leaf describes one table. A value begins where the previous value ends, and the first value
+            // begins where the last key ends.
             let table = page.get(usize_at(page, 4 + 4 * (count + number - 1))?..)?;
             let width = |at: usize| Some((*table.get(at)? != 0).then_some(usize_at(table, at + 1)?));
             if *table.first()? == PLAIN_TABLE && *table.get(9)? != 0 {

@@ -1,9 +1,9 @@
 //! Tracks the parts of a file that were written since its last sync, so that they can be written back to the disk in file order
 //! and in small steps.
 //!
-//! The steps are small because a Raft log sync waits for all data that is already on its way to the disk, and a checkpoint
-//! writes tens of megabytes. Simply syncing after every few pages would cause scattered disk writes, because redb writes its
-//! pages in no particular order.
+//! A checkpoint of the state database writes tens of megabytes, and a Raft log sync waits for all data that is already on its
+//! way to the disk. Small steps keep that wait short. Simply syncing after every few pages would cause scattered disk writes,
+//! because redb writes its pages in no particular order.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,14 +1,14 @@
-//! The emergency reserve: a file in the data directory that is deleted to free its space when a write to the log or the state
-//! finds the disk full.
+//! The emergency reserve: a file in the data directory that only occupies space. It is deleted to free that space when a write
+//! to the log or the state finds the disk full.
 //!
-//! A node writes votes, checkpoints and its startup records even while it refuses all requests, and one failed write stops it.
-//! The reserve provides space for those writes if other programs have filled the disk completely.
+//! A node writes votes, checkpoints and its startup records even while it refuses all requests, and one failed write stops the
+//! node. The reserve provides space for those writes if other programs have filled the disk completely.
 //!
 //! # Invariants
 //!
 //! - Only a write to the log or to a live database may use the reserve. A write to a database copy that is still being built
 //!   fails instead.
-//! - The file is created again once `EMERGENCY_RESERVE_FREE_FACTOR` times its size is free.
+//! - The file is created again once the free disk space is `EMERGENCY_RESERVE_FREE_FACTOR` times its size.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -42,7 +42,7 @@ pub(super) fn keep(dir: &Path, free_bytes: u64) -> io::Result<()> {
     {
         return Ok(());
     }
-    // Random bytes take space even on a file system that compresses or deduplicates, such as ZFS.
+    // Fill the file with random bytes, which take space even on a file system that compresses or deduplicates, such as ZFS.
     let made = File::create(&path).and_then(|mut file| {
         let mut block = [0_u8; 16 * 1024];
         for _ in 0..EMERGENCY_RESERVE_BYTES / block.len() as u64 {

@@ -8,7 +8,8 @@ use std::path::Path;
 use std::time::Instant;
 
 /// A removed file up to this length is freed at once, and a longer one is truncated in steps. The value is far above the length
-/// of a log segment. Segments must never be truncated, because a second handle may still read them.
+/// of a Raft log segment file, so those files are never truncated. They must not be, because a second handle may still read
+/// them.
 pub(super) const FREE_AT_ONCE_MAX_BYTES: u64 = 128 * 1024 * 1024;
 
 /// Bytes that one step truncates from a large removed file. Freeing this much takes a few milliseconds.

@@ -18,8 +18,8 @@ use std::time::{Duration, Instant};
 /// Time after which a sync counts as slow. No healthy disk takes as long.
 pub const SYNC_SLOW_MS: u64 = 1_000;
 
-/// A sync that takes this long counts as stalled, which makes a leader transfer its leadership. The value is shorter than a
-/// client waits for a write, and far longer than an election or a brief burst of heavy disk load.
+/// A sync that takes this long counts as stalled, which makes a leader transfer its leadership. This is shorter than a client's
+/// timeout for a write, and far longer than an election or a brief burst of heavy disk load.
 pub const SYNC_STALLED_MS: u64 = 3_000;
 
 /// Time for which a disk still counts as stalled after a stalled sync has ended. A failing disk rarely stalls
@@ -157,8 +157,8 @@ impl SyncMonitor {
         let synced = self.watch(file, sync);
         let ended = Instant::now();
         let took = self.running(ended).saturating_sub(began);
-        // This sync may be a part of a longer write, whose timer `note_progress` has restarted meanwhile. Then only the time
-        // since that restart counts.
+        // This sync may be one of several in a longer write, and `note_progress` may have restarted that write's timer during
+        // the sync. In that case, count only the time since the restart.
         let took = self.under_way_to(file, ended).map_or(took, |last| took.min(last));
         self.seconds[file as usize].record(took);
         if file == SyncedFile::Log {
@@ -173,8 +173,8 @@ impl SyncMonitor {
         synced
     }
 
-    /// Restarts the timer of a write in progress on `file`. A write that takes several syncs calls this after one has returned,
-    /// so that their durations do not add up to a stall.
+    /// Restarts the timer of a write in progress on `file`. A write that takes several syncs calls this after one of them has
+    /// returned, so that their combined duration is not mistaken for a stalled disk.
     pub(crate) fn note_progress(&self, file: SyncedFile, now: Instant) {
         if let Some(took) = self.under_way_to(file, now) {
             self.finish(file, took, now);

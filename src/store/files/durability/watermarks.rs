@@ -1,5 +1,5 @@
-//! The log indexes up to which the Raft log and the state are durable on disk. The log and the state each publish their own
-//! index here, and read the other's.
+//! Tracks the log indexes up to which the Raft log and the state (the state machine's database) are durable on disk. The log and
+//! the state each publish their own index here, and read the other's.
 //!
 //! # Invariants
 //!
@@ -47,7 +47,7 @@ impl Watermarks {
         self.checkpoints.load(Ordering::Acquire)
     }
 
-    /// The monitor of the syncs of the log and the state.
+    /// Returns the monitor that times the log's and the state's fsyncs, to detect a slow or stalled disk.
     pub fn syncs(&self) -> &SyncMonitor {
         &self.syncs
     }

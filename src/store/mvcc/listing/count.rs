@@ -122,8 +122,10 @@ impl Count {
 }
 
 impl Spans {
-    /// Counts keys from the cache instead of scanning them. A span is a key range whose count is cached. While a span starts
-    /// exactly at `scan`'s position and lies within its range, adds the span's count to `total` and moves `scan` past it.
+    /// Counts keys from the cache instead of scanning them. The cache holds spans, which are key ranges with known counts. This
+    /// skips consecutive spans that start exactly at `scan`'s position and lie within its range: it adds their counts to
+    /// `total`, and moves `scan` past them.
+    ///
     /// Returns the first key of the next span after the new position, if there is one.
     fn skip(&self, scan: &mut Scan, total: &mut u64) -> Option<Bytes> {
         let rest = scan.rest().clone();

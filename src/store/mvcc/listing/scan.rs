@@ -27,8 +27,8 @@ pub(crate) struct Scan {
     rest: KeyRange,
     /// The point in the history at which the scan reads: it sees only the changes before this change.
     before: ChangeId,
-    /// The change at which the scan resumes walking back through the history of the first key of `rest`. It is set if the scan
-    /// paused at that key.
+    /// Set if the scan paused at the first key of `rest`. To read an older version of a key, the scan walks back through that
+    /// key's changes. This is the change that the walk had reached, and at which it resumes.
     followed: Option<Previous>,
 }
 

@@ -1,4 +1,5 @@
-//! The rows of the tables in a database on disk.
+//! Reads and writes table rows in a redb database on disk. Long rows are split in two when they are written, if the table and
+//! the database's format allow that, and are joined again when they are read.
 
 use std::ops::{Bound, Deref};
 use std::sync::Arc;

@@ -115,7 +115,8 @@ pub(crate) fn has_discarded(database: &Database) -> Result<bool, StateError> {
     Ok(names.any(|handle| handle.name().starts_with(DISCARDED)))
 }
 
-/// Removes up to `max_rows` rows of a discarded table, and the table once it is empty. Returns whether it found such a table.
+/// Deletes up to `max_rows` rows from one discarded table, that is, a table that was replaced and awaits deletion. Deletes the
+/// table itself once it is empty. Returns whether there was such a table.
 pub(crate) fn sweep(transaction: &WriteTransaction, max_rows: usize) -> Result<bool, StateError> {
     let mut names = transaction.list_tables().map_err(StateError::database)?;
     let Some(name) = names.find(|handle| handle.name().starts_with(DISCARDED)) else { return Ok(false) };

@@ -1,4 +1,5 @@
-//! Writing to the tables, request by request.
+//! Writes each request's changes to the in-memory layers above the tables on disk. It can roll a request back, and can freeze
+//! the changes for a checkpoint to write to disk.
 
 use std::sync::Arc;
 
@@ -91,7 +92,8 @@ impl TableWriter {
         Self { spill_area: Some(area), ..self }
     }
 
-    /// The memory that the changes of one write, or of one batch of small writes, may take.
+    /// The memory that the changes of one write, or of one batch of small writes, may take. Beyond this, a large write moves its
+    /// changes to a temporary file. Returns `usize::MAX` if this writer uses no temporary files.
     pub(crate) fn spill_threshold_bytes(&self) -> usize {
         self.spill_area.as_ref().map_or(usize::MAX, |area| area.threshold_bytes)
     }
@@ -149,7 +151,7 @@ impl TableWriter {
         applied
     }
 
-    /// Whether the tables hold a part of a batch that failed.
+    /// Whether a batch of log entries is only partly applied to the tables, because it has failed or is still in progress.
     pub(crate) fn is_partial(&self) -> bool {
         self.is_partial
     }

@@ -95,7 +95,8 @@ pub(super) fn stage_of(disk: &dyn Disk, dir: &Path) -> Result<Option<(Stage, Met
     let path = dir.join(METADATA_FILE);
     let metadata = match Metadata::inspect(&path, read_only::open_on(disk, &path, 0)?) {
         Ok(metadata) => metadata,
-        // A newer format leaves nothing to migrate. The error is reported later, when the directory is opened normally.
+        // If a newer release wrote the metadata, there is nothing to migrate. The format error is reported later, when the
+        // directory is opened normally.
         Err(metadata::MetadataError::NewerFormat { .. }) => return Ok(None),
         Err(error) => return Err(error.damage_in(&path)),
     };

@@ -46,8 +46,7 @@ use crate::types::LogId;
 /// `history` table.
 const CACHE_BYTES: usize = 32 * 1024 * 1024;
 
-/// A table of release 0.1.0, as its name and its number. The checksum of each of the table's rows is computed starting with that
-/// number.
+/// The name and the number of a table of release 0.1.0. The number is the first byte that goes into each row's checksum.
 #[derive(Clone, Copy)]
 struct OldTable(&'static str, u8);
 
@@ -215,7 +214,7 @@ impl OldState {
     }
 }
 
-/// A conversion in progress.
+/// The working state for converting the state file of release 0.1.0: reads the old tables, and passes each converted row to `sink`.
 struct Conversion<'c, 'p, 's> {
     old: &'c OldState,
     history: ReadOnlyTable<Raw, Raw>,
@@ -265,8 +264,9 @@ impl Conversion<'_, '_, '_> {
         }
     }
 
-    /// Writes the row of `Table::Changes` for the change `at`. The link to the key's previous change comes from the old undo
-    /// record for `at`. A deletion without an undo record is already compacted, and gets no row.
+    /// Writes the row in `Table::Changes` for one put or delete of `key`, identified by `at`. The row links to the key's
+    /// previous change, which is looked up in the old table `history`. A delete without a record there has already been
+    /// compacted, and gets no row.
     fn change(
         &mut self,
         at: ChangeId,

@@ -63,8 +63,8 @@ pub(crate) struct Replayed {
     pub(crate) departures: BTreeMap<NodeId, Option<NodeId>>,
 }
 
-/// Computes what the state file at `path` would hold after applying all log entries after `applied`, including uncommitted ones.
-/// The entries are applied in memory, so no file is changed.
+/// Applies the rest of the log, including uncommitted entries, to the state file at `path`, and returns a summary of the result.
+/// `applied` is the last entry that the file already includes. The entries are applied in memory, so no file is changed.
 pub(crate) fn after_replay(
     path: &Path,
     applied: Option<LogId>,

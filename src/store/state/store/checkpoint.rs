@@ -28,8 +28,8 @@ pub(super) const CHECKPOINT_LOG_WAIT_MS: u64 = 1_000;
 /// broken.
 const SNAPSHOT_LOG_WAIT_MS: u64 = 30_000;
 
-/// The most rows that one transaction deletes from a discarded table. A restore discards the tables that it replaces, and their
-/// rows are deleted afterwards in steps.
+/// The most rows that one transaction deletes from a table that a restore has replaced. The restore only marks such tables as
+/// discarded, and their rows are deleted afterwards in steps.
 const SWEEP_STEP_MAX_ROWS: usize = 4_000;
 
 /// The state of the checkpoint writer.
@@ -128,9 +128,9 @@ impl Store {
             if !is_leftover {
                 break;
             }
-            // Switch readers' views to the newest tables now, not only after the loop. On a slow disk, the next iteration's wait
-            // for the log may time out every time, and return early. The views would then never be switched, and would keep all
-            // checkpointed changes in memory.
+            // Switch readers' views to the newest tables now, not only after the loop. On a slow disk, the next iteration may
+            // always time out waiting for the log, and so return from this function early. The views would then never be
+            // switched, and would keep all checkpointed changes in memory.
             self.move_views()?;
         }
         self.watermarks.count_checkpoint();
@@ -194,7 +194,8 @@ impl Store {
         }
     }
 
-    /// Writes a checkpoint, waiting for the log if necessary, and returns the tables on disk.
+    /// Writes a checkpoint, after waiting for the log to be flushed up to the applied index. Returns a read-only view of the
+    /// checkpointed tables on disk.
     pub(super) fn saved_tables(&self) -> io::Result<Tables> {
         #[cfg(madsim)]
         if crate::testing::planted::has(crate::testing::planted::Bug::PurgePastCheckpoint) {

@@ -1,16 +1,16 @@
 //! Defragments the state: copies it into a new file, which replaces the old one.
 //!
-//! A database file never gets smaller by itself, because deletes only leave free pages. The copy starts from
-//! one checkpoint. The changes of later checkpoints are kept in a temporary file, and are added to the copy
-//! before it replaces the old file. Checkpoints wait only if they write faster than the copy catches up.
+//! A database file never gets smaller by itself, because deletes only leave free pages. The copy starts from one checkpoint. The
+//! changes of later checkpoints are kept in a temporary file, and are added to the copy before it replaces the old file.
+//! Checkpoints have to wait only if they produce changes faster than the copy can add them.
 //!
 //! Corruption must never be copied, so each row's checksum is verified, and the rows are counted.
 //!
 //! # Invariants
-//! - A crash at any point leaves the old file or the new one intact: the copy has another name until it is on
-//!   disk, and it never is ahead of the log.
-//! - The copy catches up under any load. It is given up when the disk fills up, when the store closes, and when a snapshot from a
-//!   peer replaces the state.
+//! - A crash at any point leaves the old file or the new one intact. The copy has a temporary name until it is on disk, and
+//!   never includes an entry that the log lacks.
+//! - The copy catches up under any load. It is abandoned if the disk fills up, the store closes, or a snapshot from a peer
+//!   replaces the state.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -165,8 +165,11 @@ impl Store {
 
     /// Returns the total bytes of the rows if the file is due for defragmentation, and otherwise `None`.
     ///
-    /// Measuring reads all rows, so it is skipped in three cases: the file is small, the length of a new snapshot shows that the
-    /// file is full enough, or the last measurement is still valid.
+    /// Measuring reads all rows, so it is skipped in these cases:
+    ///
+    /// - The file is small.
+    /// - A new snapshot is so large that the file cannot have much free space.
+    /// - The last measurement is still valid.
     fn rows_bytes_if_due(&self) -> io::Result<Option<u64>> {
         let mut last = self.defrag_check.lock().unwrap_or_else(PoisonError::into_inner);
         let file_bytes = self.file_bytes()?;
@@ -322,9 +325,9 @@ impl Copy<'_> {
         backlog_file.ok_or(DefragError::Superseded)?.backlog().map_err(DefragError::Backlog)
     }
 
-    /// Adds the backlog to the copy. The backlog consists of the changes that were checkpointed since the copy began. It works
-    /// in rounds of `round_bytes`, until few changes are left. Each round must shrink the backlog by at least half of
-    /// `round_bytes`. If checkpoints add changes too fast for that, they are blocked until the round reaches its goal.
+    /// Adds the backlog, the changes that were checkpointed since the copy began, to the copy. Works in rounds of `round_bytes`
+    /// until few changes are left, and then adds those. Each round must shrink the backlog by at least half of `round_bytes`. If
+    /// checkpoints add changes too fast for that, they are blocked until the backlog has shrunk that much.
     fn catch_up(&mut self) -> Result<(), DefragError> {
         let store = self.store;
         let round_bytes = store.options.unsaved_wanted_bytes() as u64;

@@ -26,8 +26,8 @@ use crate::mvcc::tables::Tables;
 use crate::runtime;
 use crate::state::query::{PartialResponse, Query};
 
-/// Time after which an unanswered read starts one more thread, if any read is still queued. A read from memory takes some microseconds, and
-/// one from a good disk less than a millisecond.
+/// If a read is still unanswered after this long, one more reading thread is started, provided that any read is still queued.
+/// For comparison, a read from memory takes some microseconds, and one from a good disk less than a millisecond.
 const READ_HELP_AFTER_MS: u64 = 2;
 
 /// The longest time that a reading thread sleeps between two reads to limit its CPU use. The time is limited because a sleeping

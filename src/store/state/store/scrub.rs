@@ -3,7 +3,8 @@
 //!
 //! # Invariants
 //!
-//! A step that ends before the table's end scans its own rows twice: forwards to verify them, and backwards to count them again.
+//! Every step except a table's last scans its rows twice: forwards to verify them, and backwards to check that it finds the same
+//! number of rows.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -116,7 +117,8 @@ fn check_rows(disk: &Arc<DiskTables>, mut scrub: TableScrub) -> Result<ScrubbedR
             return Ok(done);
         }
     }
-    // The table's row count can be checked only if all steps have read the same checkpoint. Writing a snapshot checks the count too.
+    // The table's row count can be checked only if all steps of the scrub have read the same checkpoint. Otherwise the count is
+    // still checked whenever a snapshot is written.
     if let Seen::One(_) = scrub.state {
         scrub.order.ensure_all(tables)?;
     }
@@ -126,8 +128,8 @@ fn check_rows(disk: &Arc<DiskTables>, mut scrub: TableScrub) -> Result<ScrubbedR
 /// Checks that a backward scan of `rows` finds as many rows as the forward scan did (`forth`).
 ///
 /// This detects a page that is at the wrong position in the database's B-tree. If a step of the scrub ends inside such a page,
-/// its forward scan has seen only ascending keys, and noticed nothing. The next step would continue after the last of those
-/// keys, and silently skip the rows between the page's position and its keys.
+/// its forward scan has seen only ascending keys, and noticed nothing. The next step would continue after the last key seen, and
+/// so silently skip the rows that belong before that page's keys.
 fn check_backward_scan(
     disk: &DiskTables,
     table: Table,

@@ -1,9 +1,9 @@
 //! Views, which keep past revisions readable while a reply or watch events are being sent.
 //!
 //! The state's tables consist of pages on disk and of in-memory layers of recent changes. A reader that holds an old version of
-//! the tables keeps those layers from being freed, and those pages from being reused. A slow client must not cause that. So each
-//! checkpoint switches all views to the newest tables, whose history also has the older revisions. A view keeps its old tables
-//! only if its revision was compacted meanwhile.
+//! the tables keeps those layers from being freed, and those pages from being reused. To keep a slow client from doing that,
+//! each checkpoint switches all views to the newest tables, whose history also has the older revisions. A view keeps its old
+//! tables only if its revision was compacted meanwhile.
 //!
 //! # Invariants
 //!
@@ -27,17 +27,17 @@ use crate::runtime;
 pub struct View(Arc<Held>);
 
 struct Held {
-    /// `None` once the view is closed.
+    /// The tables that this view reads from, or `None` once the view is closed.
     tables: Mutex<Option<Tables>>,
     oldest: Revision,
     /// After this time, the view is closed if its revision is compacted, even if there is enough memory to keep its old tables.
     expires_at: Option<Instant>,
 }
 
-/// All views of a store.
+/// Tracks the store's open views, each of which keeps past revisions readable for one reader.
 #[derive(Default)]
 pub(super) struct Views {
-    /// The oldest view comes first.
+    /// The open views, the oldest first.
     open: Mutex<Vec<Weak<Held>>>,
     /// The bytes of memory that were kept alive by views alone, as of the last call of [`Self::move_to`].
     retained_bytes: AtomicUsize,

@@ -21,8 +21,8 @@ const BATCH_MAX_ROWS: usize = 10_000;
 /// last change may exceed the limit.
 pub(super) const BATCH_MAX_BYTES: usize = 1024 * 1024;
 
-/// The most changes of one revision that one read returns. Each registered watch gets its own list of these changes, so the list
-/// must stay short.
+/// The most changes of one revision that one read of the history returns. Each registered watch gets its own list of these
+/// changes, so the list must stay short. A revision with more changes is read in chunks.
 const REVISION_MAX_COUNT: usize = 512;
 
 /// The changes from `first` to `last`, both included.
@@ -39,7 +39,8 @@ impl Span {
     }
 }
 
-/// A change whose values are not read yet, so that a reader can first decide whether it wants them.
+/// The position, key and kind (put or delete) of a change in the history. A reader uses them to decide whether it wants the
+/// change, before any values are read.
 #[derive(Clone, Copy)]
 pub(super) struct Candidate<'k> {
     pub(super) at: ChangeId,
@@ -47,7 +48,7 @@ pub(super) struct Candidate<'k> {
     pub(super) is_put: bool,
 }
 
-/// How much of a change a reader wants.
+/// What a watch needs for a change: nothing, its event, or its event with the key's previous value.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Interest {
     Nothing,
@@ -133,7 +134,8 @@ pub(super) struct History<'a> {
 }
 
 impl History<'_> {
-    /// Reads complete revisions, beginning at `from` and ending at `newest` or earlier.
+    /// Reads the changes that `interest` selects, from the revision `from` up to `newest` at most. Stops earlier at `max_bytes`
+    /// or at the limit on rows, but returns only complete revisions.
     pub(super) fn next(
         &self,
         from: Revision,

@@ -63,8 +63,9 @@ impl Inboxes {
 
     /// Whether an inbox that holds `inbox_bytes` may grow by `added_bytes`.
     ///
-    /// Any inbox may grow until half of the memory for all inboxes is in use. Beyond that, an inbox is limited to an equal share
-    /// of the other half, so that paused clients leave memory to others. A few kilobytes are always allowed.
+    /// Any inbox may grow while all inboxes together use at most half of `max_bytes`. Beyond that, an inbox is limited to an
+    /// equal share of the other half, so that clients which have stopped reading leave memory to others. A few kilobytes are
+    /// always allowed.
     fn have_capacity(self: &Arc<Self>, inbox_bytes: usize, added_bytes: usize) -> bool {
         let bytes = self.bytes.load(Ordering::Relaxed) + added_bytes;
         let half = self.max_bytes / 2;

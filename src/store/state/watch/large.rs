@@ -45,7 +45,7 @@ pub struct LargeRevision {
 }
 
 impl LargeRevision {
-    /// The revision of all its events.
+    /// The revision to which all of these events belong.
     pub fn revision(&self) -> Revision {
         self.span.first.revision
     }
@@ -67,9 +67,9 @@ pub enum ChunkError {
 
 /// Reads the events of a large revision in chunks. A clone continues from the same position.
 ///
-/// One reader may return an event with its previous value, and another reader the same event without it. That happens if the
-/// history is compacted at exactly this revision. The previous values then stay readable only until the view `large.retained` is
-/// closed.
+/// If the history is compacted at exactly this revision, the keys' previous values stay readable only until the view
+/// `large.retained` is closed. So one reader may return an event with its previous value, and another reader the same event
+/// without it.
 #[derive(Clone)]
 pub struct Chunks {
     state: Arc<WatchedState>,

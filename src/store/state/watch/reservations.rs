@@ -33,8 +33,8 @@ const FAST_BYTES_PER_MS: u64 = 2_000;
 /// A future that waits for memory, and resolves to the reserved share. It resolves to `None` if the wait times out.
 type Grant = BoxFuture<'static, Option<ReplyShare>>;
 
-/// A request for memory that several watches can share. It first holds a position in the queue for memory, and then the granted
-/// memory. Dropping the last clone releases whichever it holds.
+/// A request for memory that several watches can share. It holds a position in the queue while it waits, and the memory once
+/// that is granted. Dropping the last clone gives up the position or frees the memory.
 pub(super) type Reservation = Shared<Grant>;
 
 /// The client of a watch stream: its identity in the fair queue for memory, and whether it reads slowly.

@@ -11,7 +11,8 @@ use crate::mvcc::error::StateError;
 use crate::mvcc::tables::Slice;
 use crate::mvcc::value::StoredValue;
 
-/// Watches share one copy of a key or value of at least this length. Shorter ones add little to the events that a watch holds anyway.
+/// Watches share one copy of a key or value of at least this length. Shorter ones are not worth sharing, because they are small
+/// compared with the events that a watch holds anyway.
 pub(super) const SHARED_MIN_BYTES: usize = 64 * 1024;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

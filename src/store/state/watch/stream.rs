@@ -2,9 +2,10 @@
 //!
 //! # Invariants
 //!
-//! Progress is reported only when no earlier event is waiting to be reported. The reported revision is never below the last
-//! revision that a watch has read. If a watch has read none yet, the lower bound is the revision before its start. Otherwise a
-//! client that resumes after the reported revision would get events twice.
+//! - Progress is reported only when no earlier event is waiting to be reported.
+//! - The revision in a progress report is never below the last revision that a watch has read. For a watch that has read none
+//!   yet, it is never below the revision before the watch's start. Otherwise a client that resumes after the reported revision
+//!   would get events twice.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::pin::pin;
@@ -22,7 +23,7 @@ use crate::mvcc::error::StateError;
 #[cfg(madsim)]
 use crate::testing::planted::{self, Bug};
 
-/// The memory budget for reads of the history is divided by this number to limit the size of one read. That lets many watches
+/// One read of the history may return at most the memory budget for such reads divided by this number. That lets many watches
 /// catch up at once.
 const BATCHES_MIN_COUNT: usize = 64;
 
@@ -55,8 +56,9 @@ struct OpenWatch {
 }
 
 impl OpenWatch {
-    /// Whether the revision `progress` may be reported to this watch's client, which is the case if it is at least `from` minus
-    /// one. A client that resumed after an earlier revision could get events twice, or events from before the watch's start.
+    /// Whether the revision `progress` may be reported to this watch's client as progress. It must be at least `from` minus one.
+    /// If a lower revision were reported and the client resumed after it, the client could get events twice, or events from
+    /// before the watch's start.
     fn may_report(&self, progress: Revision) -> bool {
         #[cfg(madsim)]
         if planted::has(Bug::ProgressBelowStart) {

@@ -13,8 +13,8 @@ use crate::copies::snapshot::growing::evict_behind;
 use crate::files::disk::DiskFile;
 use crate::mvcc::encoding::ChangeId;
 
-/// The longest row that is put into a sorted run. A longer row is read directly from the state, because reading it is sequential
-/// I/O anyway.
+/// The longest row that is prefetched into the temporary file. The backup reads a longer row directly from the database, because
+/// reading such a row is sequential I/O anyway.
 pub(super) const ROW_MAX_BYTES: usize = 64 * 1024;
 
 /// The most bytes in one read or write of the temporary file. Larger buffers are no faster.

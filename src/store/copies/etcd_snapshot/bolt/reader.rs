@@ -26,9 +26,10 @@ const DEPTH_MAX_COUNT: usize = 48;
 /// The longest key, which is bbolt's own limit.
 const ROW_KEY_MAX_BYTES: u32 = 32 * 1024;
 
-/// The longest value that is read from etcd's database. It is above Aspen's own limit for two reasons. An oversized value can
-/// still be read, so the error can name its key. And an oversized value that etcd has since deleted does not prevent the
-/// restore.
+/// The longest value that is read from etcd's database. It is above Aspen's own limit on values, for two reasons:
+///
+/// - A value that is too large for Aspen can still be read, so the error can name its key.
+/// - If etcd has since deleted such a value, it does not prevent the restore.
 const ROW_VALUE_MAX_BYTES: usize = 4 * limits::REQUEST_CEILING_BYTES;
 
 /// A byte range in the database file.
@@ -58,8 +59,8 @@ struct Level {
     elements: Bytes,
     /// The offset of the first of `elements` in the file.
     offset: u64,
-    /// The byte range of this node that lies after all keys and values visited so far, as file offsets. The next row must lie
-    /// within it, so that rows cannot overlap.
+    /// The file offsets of the part of this node that follows all keys and values visited so far. The next row must lie within
+    /// this range, so that rows cannot overlap.
     unused: std::ops::Range<u64>,
 }
 

@@ -1,12 +1,13 @@
 //! Writes a bbolt database from sorted rows, sequentially from its first page to its last.
 //!
-//! Children are written before their parents, so the meta pages at the start of the file depend on all later pages. The caller
-//! gets the [`Meta`] only at the end. If it cannot seek back to the start, it writes the same rows twice, first only to get the
-//! meta pages.
+//! Child nodes are written before their parents, so the meta pages at the start of the file depend on all later pages. The
+//! caller gets the [`Meta`] only at the end. A caller that cannot seek back to the start must write the same rows twice, the
+//! first time only to get the meta pages.
 //!
 //! # Invariants
+//!
 //! - Every branch has at least two children. bbolt panics when it deletes from one that has fewer.
-//! - Memory holds one leaf, and one branch of each level.
+//! - Only one leaf, and one branch of each level, are held in memory.
 
 use std::io::{self, Write};
 
@@ -196,7 +197,8 @@ impl<'d, W: Write> Tree<'d, W> {
         let orphans = &mut self.orphans[level];
         let fanout = self.database.page_bytes as usize / CHILD_BYTES;
         orphans.push(child);
-        // A branch is written only if two children remain afterwards, so that the last branch of this level also gets at least two.
+        // Write a full branch only if at least two nodes are left over, so that the last branch of this level also gets at least
+        // two children.
         if orphans.len() < fanout + 2 {
             return Ok(());
         }
