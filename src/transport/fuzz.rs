@@ -1,8 +1,9 @@
-//! The fuzz targets that `fuzz/` runs. Each passes arbitrary bytes to the decoders of one kind of stream, or of tickets, and
-//! checks the properties that must hold for any input.
+//! The fuzz targets that `fuzz/` runs. Each passes arbitrary bytes to the decoders for one network protocol, or for tickets. It
+//! then checks the properties that must hold for any input.
 //!
-//! Requests are read by the same functions that read them from a connection. Messages that the RPC library irpc reads itself are
-//! decoded as irpc decodes them. The first byte of an input selects which side of the protocol receives the remaining bytes.
+//! Requests are read by the same functions that read them from a connection. The RPC library irpc reads some messages itself,
+//! and those are decoded here in the same way as it does. The first byte of an input selects which side of the protocol receives
+//! the remaining bytes.
 
 use std::fmt::Display;
 use std::str::FromStr;
@@ -114,7 +115,8 @@ pub fn wire_hello(input: &[u8]) -> bool {
     }
 }
 
-/// Fuzzes `aspen/raft/2`: a stream of requests, or one of the answers.
+/// Fuzzes the decoders of the Raft protocol `aspen/raft/2`. The first byte selects whether the rest is a stream of requests, or
+/// one of the kinds of answer.
 pub fn wire_raft(input: &[u8]) -> bool {
     let Some((&kind, mut recv)) = input.split_first() else { return false };
     match kind {
@@ -163,7 +165,8 @@ fn forwarded(request: &ForwardRequest) {
         ForwardRequest::Propose(proposal) => {
             fuzz::request(proposal);
         }
-        // The addresses that a node claims are dialed later, so converting them must not panic.
+        // Checks that the peer's addresses convert to an iroh address without a panic. They are untrusted input, and a real node
+        // would dial them later.
         ForwardRequest::AddLearner(peer) | ForwardRequest::AddSuccessor { new: peer, .. } => {
             endpoint_addr(&peer.info);
         }
@@ -174,8 +177,14 @@ fn forwarded(request: &ForwardRequest) {
     }
 }
 
-/// Fuzzes the decoders of the client protocol `aspen/client/2`. The first byte selects the message: the hello, which any caller
-/// may send, a node's report on the hello's stream, or a write or read request. A request is also executed.
+/// Fuzzes the decoders of the client protocol `aspen/client/2`. The first byte selects one of these messages:
+///
+/// - the hello that opens a connection, which even an unauthenticated caller may send
+/// - the status report that a node sends back on the hello's stream
+/// - a write request
+/// - a read request
+///
+/// A request that decodes is also executed.
 pub fn wire_client(input: &[u8]) -> bool {
     let Some((&kind, mut recv)) = input.split_first() else { return false };
     match kind {
@@ -187,8 +196,9 @@ pub fn wire_client(input: &[u8]) -> bool {
     }
 }
 
-/// Fuzzes the join protocol `aspen/join/2`, which any caller may use: its request or its answer. It also covers the other
-/// protocols that are listed below. The first byte selects the message.
+/// Fuzzes the decoders of the join protocol `aspen/join/2`, which even an unauthenticated caller may use. Also covers the
+/// protocols `aspen/name/1`, `aspen/voucher/1`, `aspen/apply/1` and `aspen/recovery/1`. The first byte selects the protocol, and
+/// whether the rest is a request or an answer.
 pub fn wire_join(input: &[u8]) -> bool {
     let Some((&kind, mut recv)) = input.split_first() else { return false };
     match kind {
@@ -196,7 +206,8 @@ pub fn wire_join(input: &[u8]) -> bool {
             let taken = at_once(read_first_within(&mut recv, JOIN_REQUEST_MAX_BYTES));
             let Ok::<JoinProtocol, _>(JoinProtocol::Join(request)) = taken else { return false };
             comes_back(&request);
-            // The addresses that a node claims are dialed later, so converting them must not panic.
+            // Checks that the joining node's addresses convert to an iroh address without a panic. They are untrusted input, and
+            // a real node would dial them later.
             if let Some(info) = &request.info {
                 endpoint_addr(info);
             }
@@ -312,7 +323,7 @@ where
 
 fn message(value: &impl Serialize) -> Vec<u8> {
     let content = postcard::to_stdvec(value).expect("messages can be encoded");
-    // postcard encodes a number as the same varint that the wire uses for a length.
+    // Prefix the message with its length. postcard encodes a number as the same varint that the wire format uses for that prefix.
     let mut message = postcard::to_stdvec(&(content.len() as u64)).expect("a number can be encoded");
     message.extend(content);
     message

@@ -1,17 +1,21 @@
 //! The network layer of a node: one iroh endpoint, identified by the node's public key, with a separate QUIC connection for each
 //! purpose.
 //!
-//! It carries Raft's messages, snapshots, requests that followers forward, requests of clients, and the sessions of actors. From
-//! an unknown peer it must never read more than one short message, which holds a ticket or a proof of the cluster secret. A
-//! failure of one stream must never affect another stream.
+//! It carries Raft's messages, snapshots, requests that followers forward, requests of clients, and sessions between actors on
+//! different nodes. From an unknown peer it must never read more than one short message, which holds a ticket or a proof of the
+//! cluster secret. A failure of one stream must never affect another stream.
 //!
-//! The components start in this order, each built from the one before it. First the [`NodeEndpoint`] is bound. The [`Dialer`]
-//! follows once the storage is open. Raft then starts on the dialer's [`Network`](peer::raft::network::Network). Last comes the
-//! [`Server`](peer::server::Server), which needs Raft.
+//! The components start in this order, each built from the one before it:
+//!
+//! - The [`NodeEndpoint`] is bound.
+//! - The [`Dialer`] is created once the storage is open.
+//! - Raft starts on the dialer's [`Network`](peer::raft::network::Network).
+//! - The [`Server`](peer::server::Server) starts last, because it needs Raft.
 //!
 //! # Invariants
 //!
-//! - A connection is checked twice: its key and protocol in the handshake, and then the content of its first message, the hello.
+//! - A connection is checked twice: the peer's public key and the protocol in the handshake, and then the content of its first
+//!   message, the hello.
 //! - Until a connection is admitted, it is limited to two streams and a receive window of 64 KiB. Unauthenticated callers get
 //!   only a limited share of the handshakes.
 //! - Every message has a size limit, which is checked before memory is allocated. Every wait has a timeout.

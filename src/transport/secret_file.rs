@@ -1,8 +1,8 @@
-//! Reads files that hold a key or a token.
+//! Reads files that hold a secret key or a token.
 //!
 //! A secret must never be shown, so the debug output of [`Secret`] omits it. A file that its group or other users can read is
-//! refused, because its secret may have leaked. systemd's credential files are an exception: an access control list for the
-//! unit's user makes them look group-readable. They are refused only if other users can read them.
+//! refused, because its secret may have leaked. systemd's credential files may be group-readable, because the access control
+//! list for the unit's user makes them look that way. They are refused only if other users can read them.
 //!
 //! # Invariants
 //!
@@ -113,10 +113,11 @@ pub fn read(path: &Path, credentials_dir: Option<&Path>) -> Result<Secret, Secre
     secret_in(&read_text(path, credentials_dir)?, path.to_owned())
 }
 
-/// Like [`read`], but also accepts a pipe, such as `<(pass show aspen)`. A node cannot use a pipe, because it reads its
-/// files repeatedly.
+/// Like [`read`], but also accepts a pipe, such as `<(pass show aspen)`. Use it only for a secret that is read once. A node
+/// reads its secret files repeatedly, so it cannot use a pipe.
 ///
 /// # Errors
+///
 /// Those of [`read`].
 pub fn read_once(path: &Path, credentials_dir: Option<&Path>) -> Result<Secret, SecretFileError> {
     let is_pipe = fs::metadata(path).is_ok_and(|metadata| metadata.file_type().is_fifo());

@@ -1,8 +1,8 @@
 //! The address book: the nodes that this node knows, and their addresses.
 //!
-//! [`KnownNodes`] decides which keys are admitted. The address book lets tasks share that value, and also tracks each node's
-//! addresses. A node sends its current addresses in its hello, the first message of a connection. Addresses that a third node
-//! reports for it are unverified: they are dialed too, but are forgotten at the node's next hello.
+//! [`KnownNodes`] decides by their public keys which nodes may connect. The address book wraps it so that tasks can share it,
+//! and also tracks each node's addresses. A node sends its current addresses in its hello, the first message of a connection.
+//! Addresses that a third node reports for it are unverified: they are dialed too, but are forgotten at the node's next hello.
 //!
 //! # Invariants
 //!
@@ -51,11 +51,11 @@ struct State {
     /// For each node's key, the host names that the settings give for the node, and the addresses that each name last resolved to.
     host_names: BTreeMap<PublicKey, BTreeMap<HostName, Vec<SocketAddr>>>,
     lookup: Option<MemoryLookup>,
-    /// The URL of the loopback relay, if the relay multiplexer runs. iroh is given this URL in place of each node's real relay,
-    /// and the multiplexer passes the datagrams to and from the real relays.
+    /// The loopback URL of this node's relay multiplexer, if it runs. The multiplexer is a local relay that forwards datagrams
+    /// to and from the real relays. iroh is given this URL in place of each node's real relay.
     loopback_relay: Option<String>,
-    /// The networks that the operator permits for direct paths. A node's addresses are filtered by these networks, and by the
-    /// endpoint's own sockets in `bound`, before iroh is given them.
+    /// The networks that the operator permits for direct paths. Before iroh is given another node's addresses, those outside
+    /// these networks are removed. So are those at which this node itself listens, according to `bound`.
     networks: Networks,
     bound: Vec<SocketAddr>,
 }
@@ -111,8 +111,9 @@ impl AddressBook {
         self.notify();
     }
 
-    /// Forgets a node that an operator has declared, if it is neither a member nor in the settings ([`KnownNodes::removable`]).
-    /// Returns its key, whose connections the caller must close.
+    /// Forgets a node that an operator has added with `declare`, unless it is a member or is listed in the settings
+    /// ([`KnownNodes::removable`]). If the node was forgotten, returns its public key, and the caller must close its
+    /// connections.
     pub fn remove(&self, node_id: NodeId) -> Option<PublicKey> {
         let key = self.lock().known.removable(node_id)?;
         self.forget(node_id);
@@ -137,8 +138,8 @@ impl AddressBook {
         keys
     }
 
-    /// Updates the address book with `former`, the keys of the removed members that this node's state lists. Returns the keys
-    /// that are no longer admitted as a result.
+    /// Tells the address book which members were removed from the cluster. `former` has their public keys, as this node's
+    /// replicated state lists them. Returns the keys that are no longer admitted as a result.
     pub fn set_former_members(&self, former: &[PublicKey]) -> Vec<PublicKey> {
         let mut state = self.lock();
         let dismissed = state.known.set_former_members(former);
@@ -154,9 +155,9 @@ impl AddressBook {
         self.apply_membership_reports(|known| Vec::from_iter(known.vouched(by, members).then_some(by)));
     }
 
-    /// Applies memberships that other nodes have reported. The closure `reports` does that on the known nodes, and returns the
-    /// IDs of the nodes whose reports it accepted. If it accepted any, this method passes the members' addresses to iroh, and
-    /// notifies the address book's subscribers.
+    /// Updates the address book with memberships that other nodes have reported. The closure `reports` applies them to
+    /// `KnownNodes`, and returns the IDs of the nodes whose reports it accepted. If it accepted any, this method passes the
+    /// members' addresses to iroh, and notifies the address book's subscribers.
     pub(crate) fn apply_membership_reports(&self, reports: impl FnOnce(&mut KnownNodes) -> Vec<NodeId>) {
         let mut state = self.lock();
         let believed = reports(&mut state.known);
@@ -178,8 +179,9 @@ impl AddressBook {
         self.notify();
     }
 
-    /// Records that the node with this key has introduced itself as `node_id` in its hello. If a membership that another node
-    /// reported excludes it, although this node's log lists it, that report is discarded. See [`KnownNodes::note_running`].
+    /// Records that a node with this public key is running, and has introduced itself as `node_id`. This node's log may list
+    /// that node as a member, while a membership that a peer reported omits it. In that case the peer's report is discarded. See
+    /// [`KnownNodes::note_running`].
     pub(crate) fn note_running(&self, node_id: NodeId, key: &PublicKey) {
         self.lock().known.note_running(node_id, key);
     }
@@ -199,8 +201,13 @@ impl AddressBook {
         self.lock().known.is_member(key)
     }
 
-    /// Whether this node is its cluster's only member, knows no other node, and has no record of `key` as a past member's. If a
-    /// caller with such a key is a member, it must know this node from another cluster.
+    /// Whether all of these hold:
+    ///
+    /// - This node is its cluster's only member.
+    /// - It knows no other node.
+    /// - `key` is not the public key of a past member.
+    ///
+    /// If a caller with that key is a member of some cluster, it must then know this node from a different cluster.
     pub(crate) fn is_alone_and_never_knew(&self, key: &PublicKey) -> bool {
         self.lock().known.is_alone_and_never_knew(key)
     }
@@ -287,7 +294,9 @@ impl AddressBook {
         self.0.changed.subscribe()
     }
 
-    /// Publishes the addresses of all known nodes to `lookup`, where iroh finds them, now and after each change.
+    /// Passes the addresses of all known nodes to iroh's address `lookup`, now and after each change. The addresses are first
+    /// filtered by `networks` and by this node's own sockets in `bound`. If `loopback_relay` is set, it replaces each node's
+    /// relay URL.
     pub(crate) fn publish_to(
         &self,
         lookup: MemoryLookup,

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use rustls::NamedGroup;
 use rustls::crypto::CryptoProvider;
 
-/// Makes ring the process's default crypto provider for rustls. Without a default, rustls would panic, because `ractor_cluster`
-/// links a second provider and rustls does not choose between two.
+/// Makes the library `ring` the process's default crypto provider for rustls. Without a default, rustls would panic, because
+/// `ractor_cluster` links a second provider and rustls does not choose between two.
 pub fn choose_provider() {
     // The default can be set only once in a process, so a later call has no effect.
     Arc::unwrap_or_clone(iroh_relay::tls::default_provider()).install_default().ok();

@@ -1,4 +1,5 @@
-//! This node's iroh endpoint: its key, its addresses, and the keys that it admits.
+//! This node's iroh endpoint, through which all connections to other nodes run. It holds the node's secret key and addresses,
+//! and decides by their public keys which peers may connect.
 
 pub mod allowlist;
 mod announced;
@@ -49,7 +50,7 @@ use crate::wire;
 /// The settings of a node's endpoint.
 #[derive(Clone, Debug)]
 pub struct EndpointSettings {
-    /// This node's key.
+    /// This node's secret key, with which it authenticates its connections.
     pub secret_key: SecretKey,
     /// The socket address, the relays and the kinds of paths that the endpoint uses.
     pub reach: Reach,
@@ -63,7 +64,7 @@ pub struct EndpointSettings {
     pub access: AccessList,
     /// The address of this node's HTTP API. Other nodes receive it, and pass it to clients as a hint.
     pub http_addr: Option<SocketAddr>,
-    /// Whether this node serves a relay.
+    /// Whether this node runs a relay server.
     pub serves_relay: bool,
 }
 
@@ -108,7 +109,7 @@ pub struct NodeEndpoint {
     networks: Networks,
     pub(crate) relays: Option<Arc<RelayMux>>,
     pub(crate) outbound: Outbound,
-    /// The results of looking up the peers' host names, which show the names that do not resolve.
+    /// The latest DNS lookup result for each peer's host name. It is used to report the names that do not resolve.
     pub(crate) unresolved: Failures,
     pub(crate) observed: ObservedAddresses,
     announced: watch::Receiver<Vec<SocketAddr>>,
@@ -239,8 +240,8 @@ impl NodeEndpoint {
         Peer { node_id: self.node_id(), info }
     }
 
-    /// Converts another node's addresses into those that iroh is to dial. Leaves only the addresses that this node may use, and
-    /// replaces the node's relay with the local relay multiplexer, if that runs.
+    /// Returns a copy of another node's `info` with the addresses that iroh should dial. Addresses that this node may not use
+    /// are removed. If the local relay multiplexer runs, its URL replaces the other node's relay.
     pub(crate) fn dialable(&self, info: &NodeInfo) -> NodeInfo {
         let mut info = self.relays.as_ref().map_or_else(|| info.clone(), |mux| mux.redirect(info));
         self.networks.restrict(&mut info, &self.iroh.bound_sockets());
@@ -249,9 +250,9 @@ impl NodeEndpoint {
 
     /// Returns the iroh address with which to dial the node that `info` describes.
     ///
-    /// If that node uses a relay, this node's own relay is added to the address. Both nodes may have been configured with a new
-    /// relay while they were down, so the one in `info` may be outdated. That is not needed if the relay multiplexer runs,
-    /// because it tries all relays of the cluster.
+    /// If that node uses a relay, this node's own relay is added to the address. The relay in `info` may be outdated, because
+    /// both nodes may have been configured with a new relay while they were down. No relay is added if the relay multiplexer
+    /// runs, because it tries all relays of the cluster.
     pub(crate) fn addr_of(&self, info: &NodeInfo) -> Option<EndpointAddr> {
         let addr = endpoint_addr(&self.dialable(info))?;
         Some(match &self.reach.relay {
@@ -321,7 +322,8 @@ async fn follow_relays(mux: Arc<RelayMux>, own: RelayUrl, book: AddressBook) {
 }
 
 pub(crate) async fn close_endpoint(endpoint: &Endpoint) {
-    // An orderly close waits seconds for dead peers, which cannot receive it anyway.
+    // The wait is limited to one second, because an orderly close would wait several seconds for dead peers, which cannot
+    // receive the close anyway.
     if tokio::time::timeout(Duration::from_secs(1), endpoint.close()).await.is_err() {
         tracing::debug!("the iroh endpoint was closed without waiting for all peers");
     }

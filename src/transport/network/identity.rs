@@ -96,8 +96,8 @@ impl Identity {
         if let Some(configured) = Self::configured(secret_key_file, credentials_dir)? {
             return Ok(Some(configured));
         }
-        // Pass the data directory as the credentials directory, so that the key file may be accessible to its group. Kubernetes
-        // grants that access to a pod's `fsGroup` at each mount.
+        // Pass the data directory as the credentials directory, because files in that directory may be accessible to their
+        // group. The key file needs this exception on Kubernetes, which grants a pod's `fsGroup` access at each mount.
         match Self::read(data_dir.join(SECRET_KEY_FILE_NAME), Some(data_dir)) {
             Err(IdentityError::SecretFile(SecretFileError::Read { source, .. }))
                 if source.kind() == io::ErrorKind::NotFound =>
@@ -108,7 +108,7 @@ impl Identity {
         }
     }
 
-    /// Like [`Identity::find`], but only in the configured file and among the credentials.
+    /// Like [`Identity::find`], but looks only in `secret_key_file` and among systemd's credentials, and not in the data directory.
     pub fn configured(
         secret_key_file: Option<&Path>,
         credentials_dir: Option<&Path>,
@@ -126,8 +126,8 @@ impl Identity {
         }
     }
 
-    /// Generates a key file in `dir`, and reads it back to check its permissions. So a file system that exposes the file to
-    /// other users makes this start fail, rather than only the next one.
+    /// Generates a secret key file in `dir`, and reads it back to check its permissions. If the file system exposes the file to
+    /// other users, the file is removed and an error is returned. Without the check, only the node's next start would fail.
     fn generate_in(dir: &Path) -> Result<Self, IdentityError> {
         let new = Self::generate(dir.join(SECRET_KEY_FILE_NAME))?;
         match Self::read(new.path, Some(dir)) {
@@ -145,7 +145,7 @@ impl Identity {
         Ok(Self { secret_key, path })
     }
 
-    /// The secret, for the endpoint.
+    /// Returns the secret key, with which the iroh endpoint authenticates this node.
     pub fn secret_key(&self) -> &SecretKey {
         &self.secret_key
     }

@@ -22,8 +22,8 @@ pub(crate) use self::kind::Kind;
 /// Shortest pause between a change of the interfaces and listing them again, because changes come in groups.
 const PAUSE_MIN_MS: u64 = 100;
 
-/// The pause before the interfaces are listed again is this many times as long as the last listing took. That limits the
-/// thread's CPU time.
+/// The pause before the interfaces are listed again, as a multiple of the time that the last listing took. This limits the CPU
+/// time of the thread that lists them.
 const PAUSE_FACTOR: u32 = 20;
 
 /// Longest pause before the interfaces are listed again, so that a new address is noticed in time. The default route is also
@@ -31,8 +31,8 @@ const PAUSE_FACTOR: u32 = 20;
 const PAUSE_MAX_MS: u64 = 2_000;
 const _: () = assert!(PAUSE_MAX_MS < crate::FOLLOWED_WITHIN_MS);
 
-/// Destinations whose route is looked up to find the source address of the default route. These addresses are reserved for
-/// documentation, so only the default route covers them.
+/// Two destinations, IPv4 and IPv6, that only the default route leads to, because they are reserved for documentation. Looking
+/// up their route gives the default route's source address.
 const ELSEWHERE: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(203, 0, 113, 254)), IpAddr::V6(Ipv6Addr::new(0x3fff, 0, 0, 0, 0, 0, 0, 1))];
 

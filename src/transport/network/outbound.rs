@@ -1,9 +1,11 @@
-//! How an endpoint reaches relays: with the system's resolver, its CAs and its proxy.
+//! The DNS resolver, the trusted CAs and the HTTP proxy with which an iroh endpoint connects to relays. All three come from the
+//! operating system's configuration.
 //!
-//! iroh does not report why a relay is unreachable, so the resolver, the certificate check and the proxy each
-//! record their own failures.
+//! iroh does not report why a relay is unreachable, so the resolver, the certificate check and the proxy each record their own
+//! failures.
 //!
 //! # Invariants
+//!
 //! - No name is sent to a DNS server that the system has not configured.
 //! - A proxy's credentials are never given to iroh, which logs them.
 
@@ -51,8 +53,9 @@ impl Outbound {
         Self { failures, has_relays: false, resolver, trust, gateway: None }
     }
 
-    /// Reads the proxy variables and the system's CAs. It fails if a proxy is set and no port can be opened on
-    /// loopback.
+    /// Creates the resolver, CAs and proxy for an endpoint that uses relays. It reads the system's CAs, and the proxy from the
+    /// environment variables. If a proxy is set, it starts a local gateway to that proxy, and fails if no port can be opened for
+    /// that on loopback.
     pub(crate) async fn with_relays() -> io::Result<Self> {
         let mut outbound = Self { has_relays: true, ..Self::without_relays() };
         outbound.trust.load().await?;
@@ -66,9 +69,8 @@ impl Outbound {
         Ok(outbound)
     }
 
-    /// Returns the variant of these settings that iroh's endpoint must use. Without a relay multiplexer (`mux`), that is a plain
-    /// copy. With one, iroh connects only to the multiplexer's loopback relay, so the copy has no proxy, and `has_relays` is
-    /// false.
+    /// Returns a copy of this `Outbound` for iroh's endpoint. If the local relay multiplexer runs (`mux` is set), iroh connects
+    /// only to that, on loopback. The copy then has no proxy, and `has_relays` is false. Otherwise the copy is unchanged.
     pub(crate) fn behind<Mux>(&self, mux: Option<&Mux>) -> Self {
         if mux.is_some() { Self { has_relays: false, gateway: None, ..self.clone() } } else { self.clone() }
     }

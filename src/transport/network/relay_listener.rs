@@ -1,9 +1,9 @@
-//! Accepts connections to the relay, and limits those that are not admitted yet.
+//! Accepts connections to the relay, and limits the number and lifetime of those whose caller has not proved its public key yet.
 //!
-//! After the HTTP upgrade, the relay library takes over the connection, and waits without a timeout for the caller to prove its
-//! key. So each connection holds one of a limited number of slots until the library has accepted or rejected that proof. This
-//! module detects that moment because the library then drops the HTTP request. If the proof takes too long, this module shuts
-//! the socket down through a duplicated handle.
+//! After the HTTP upgrade, the relay library takes over the connection, and waits for that proof without a timeout. So each
+//! connection holds one of a limited number of slots until the library has accepted or rejected the proof. The library then
+//! drops the HTTP request, which is how this module learns of the decision. If the proof takes too long, this module shuts the
+//! socket down through a duplicated handle.
 //!
 //! # Invariants
 //!
@@ -34,14 +34,15 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// The most connections from one IPv4 address or IPv6 network that are not admitted yet. At least as many slots are
-/// left for all other sources.
+/// The maximum number of relay connections from one IPv4 address or IPv6 network that may wait for admission. It is at most half
+/// of the total limit, so one source cannot lock out the others.
 pub(crate) const RELAY_ARRIVALS_OF_SOURCE_MAX_COUNT: usize = 64;
 
 /// Time for a caller of the relay to prove its key. When the relay stops, it also waits this long for all connections to end.
 pub(crate) const RELAY_HANDSHAKE_TIMEOUT_MS: u64 = 5_000;
 
-/// The reason that is sent to a key that is not admitted. Clients recognize it, so it must stay stable.
+/// The reason that the relay sends to a caller whose public key it does not admit. Clients recognize this text, so it must stay
+/// stable.
 pub(crate) const NOT_ADMITTED: &str =
     "this relay serves only a cluster's members, declared peers and clients";
 
@@ -60,7 +61,8 @@ pub(crate) fn handlers() -> Handlers {
     handlers
 }
 
-/// Accepts connections. It never returns.
+/// Accepts TCP connections on `listener`, and passes each to the relay `service`, within the limits on connections that are not
+/// admitted yet. It never returns.
 pub(crate) async fn accept(listener: TcpListener, service: &RelayService, metrics: &Arc<RelayMetrics>) {
     let slots = ConnectionLimit::new(RELAY_ARRIVALS_MAX_COUNT, RELAY_ARRIVALS_OF_SOURCE_MAX_COUNT);
     let mut closed = LogThrottle::default();
@@ -130,8 +132,8 @@ async fn serve_until_admitted(
 
 /// Serves HTTP until the connection ends or is upgraded to the relay's protocol.
 ///
-/// The guard `undecided` is attached to each request. The relay library keeps the upgrade request until it has admitted or
-/// rejected the caller. So dropping the guard signals that no decision about the connection is pending.
+/// The guard `undecided` is dropped once no decision about admitting the caller is pending. For that, it is attached to each
+/// request: the relay library keeps the upgrade request until it has admitted or rejected the caller.
 fn speak(
     stream: TcpStream,
     service: RelayService,

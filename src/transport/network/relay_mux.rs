@@ -44,12 +44,12 @@ use super::outbound::Outbound;
 use super::relay_listener;
 use crate::ticket::node::endpoint_id;
 
-/// The most relays that one endpoint uses. Each takes a TCP connection, and gets a copy of every datagram that is sent to an
-/// unresponsive peer.
+/// The most relays that one endpoint uses. Each relay costs a TCP connection, and gets a copy of every datagram for a peer from
+/// which nothing has arrived recently.
 const RELAYS_MAX_COUNT: usize = 8;
 
-/// The most peers for which a `Route` is kept. This is several times the number of clients that one relay serves. Beyond the
-/// limit, the least recently used route is dropped.
+/// The most peers for which the relay multiplexer keeps a `Route`, which remembers the relay that reaches the peer. This is
+/// several times the number of clients that one relay serves. Beyond the limit, the least recently used route is dropped.
 const ROUTES_MAX_COUNT: usize = 1_024;
 
 /// Time without a datagram from a peer after which datagrams to that peer are sent through all relays. So the loss of a relay
@@ -72,8 +72,8 @@ pub(crate) struct RelayMux {
     _accepting: AbortOnDropHandle<()>,
 }
 
-/// The multiplexer's state for one peer: the stand-in that represents the peer at the loopback relay, and the real relay that
-/// currently reaches the peer.
+/// The relay multiplexer's state for one remote peer. It holds the in-process client (`StandIn`) that represents the peer at the
+/// loopback relay, and the real relay that currently reaches the peer.
 struct Route {
     stand_in: StandIn,
     /// The relay in use, and when the peer's last datagram arrived on it.
@@ -89,8 +89,8 @@ impl Route {
 }
 
 impl RelayMux {
-    /// Whether an endpoint with this relay uses the multiplexer, which it does for an `http` relay. iroh connects to an `https`
-    /// relay itself, because it learns the endpoint's public address from such a relay.
+    /// Whether an endpoint that is configured with `relay` uses the relay multiplexer. True only for an `http` relay. iroh must
+    /// connect to an `https` relay itself, because it learns the endpoint's public address from such a relay.
     pub(crate) fn is_for(relay: &RelayUrl) -> bool {
         relay.scheme() == "http"
     }
@@ -155,8 +155,9 @@ impl RelayMux {
         })
     }
 
-    /// Prepares to dial a node through the multiplexer: adds a route to the node, and a link to its relay. Returns `info` with
-    /// the loopback relay in place of the node's relay, which is what iroh must dial.
+    /// Prepares to dial the node that `info` describes through the relay multiplexer. It connects to that node's relay, and
+    /// registers the node at the loopback relay. Returns the `NodeInfo` that iroh must dial: `info` with the loopback relay in
+    /// place of the node's relay.
     pub(crate) fn redirect(self: &Arc<Self>, info: &NodeInfo) -> NodeInfo {
         if let Some(url) = info.relay_url.as_ref().and_then(|url| url.parse().ok()) {
             let mut links = lock(&self.links);
@@ -170,8 +171,8 @@ impl RelayMux {
         NodeInfo { relay_url: info.relay_url.as_ref().map(|_| self.url.to_string()), ..info.clone() }
     }
 
-    /// Returns the relay that was last chosen for sending to the peer with this key, which is a relay on which that peer's
-    /// datagrams arrived. Returns `None` if none has arrived.
+    /// Returns the relay that was last selected for sending to the peer with this public key. A relay is selected when that
+    /// peer's datagrams arrive on it, so this returns `None` if none has arrived.
     pub(crate) fn relay_to(&self, key: &PublicKey) -> Option<RelayUrl> {
         lock(&self.routes).get(&endpoint_id(key)?)?.heard.clone().map(|(relay, _)| relay)
     }
@@ -184,8 +185,8 @@ impl RelayMux {
         }
         let mut routes = lock(&self.routes);
         let route = self.route(&mut routes, peer);
-        // Keep the relay in use for as long as the peer's datagrams arrive on it. Otherwise the first datagram to arrive selects
-        // the relay, so the fastest one is chosen.
+        // Selects the relay for sending to this peer. The current relay stays selected for as long as the peer's datagrams keep
+        // arriving on it. Otherwise the relay that delivers the next datagram is selected, which favors the fastest one.
         if route.fresh_relay().is_none_or(|used| used == relay) {
             route.heard = Some((relay.clone(), route.used_at));
         }

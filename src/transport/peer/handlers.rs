@@ -12,7 +12,7 @@ use aspen_store::state::disk_health::DiskHealth;
 use super::connection::control::ControlConnection;
 use super::tunnel::Tunnels;
 
-/// The components to which the server passes requests.
+/// The components to which the transport's `Server` passes the requests of other nodes and of clients.
 #[derive(Clone)]
 pub struct Handlers {
     /// Handles votes, appends and snapshots.
@@ -21,7 +21,8 @@ pub struct Handlers {
     pub inbox: SnapshotInbox,
     /// Serves the requests that other nodes forward to this node.
     pub forward: Arc<dyn ForwardHandler>,
-    /// Serves the connections of clients. It is `None` if the node has no client port.
+    /// Serves the clients that tunnel their requests to this node over iroh, as `aspen connect` does. It is `None` if the node
+    /// has no client port.
     pub tunnels: Option<Tunnels>,
     /// This node's consensus state, which is notified of each message from the leader.
     pub consensus: Arc<ConsensusState>,

@@ -17,7 +17,7 @@ use crate::ticket::node::public_key;
 use crate::wire::frame::{StreamError, read_first_bytes};
 use crate::wire::messages::{ALPN_CLIENT, ALPN_JOIN, REFUSED, protocol_of, uses_alias};
 
-/// A node of release 0.1.0 accepts this ALPN. No later build may accept it.
+/// An ALPN that identifies release 0.1.0: a node of that release accepts it, and no later build may.
 const ONLY_IN_0_1_0: &[u8] = b"aspen/actor/1";
 
 /// A node of release 0.1.1 accepts this ALPN, and one of 0.1.0 does not.
@@ -104,8 +104,8 @@ fn decode_all<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     rest.is_empty().then_some(message)
 }
 
-/// Whether the node at the other end of a connection runs release 0.1.0 rather than 0.1.1. This takes a second
-/// handshake, and sends no message. The caller must set a timeout.
+/// Whether the node at the other end of `connection` runs release 0.1.0 rather than 0.1.1. To find out, this opens a second
+/// connection and sees which ALPN the node accepts. It sends no message. The caller must set a timeout.
 pub(crate) async fn probe(endpoint: &Endpoint, connection: &Connection) -> Result<bool, ConnectError> {
     let options = ConnectOptions::new().with_additional_alpns(vec![ONLY_IN_0_1_0.to_vec()]);
     let connecting = Box::pin(endpoint.connect_with_opts(connection.remote_id(), ONLY_IN_0_1_1, options));

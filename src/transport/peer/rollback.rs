@@ -11,7 +11,8 @@ use super::connection::call::call;
 use super::connection::dialer::Dialer;
 use crate::wire::messages::{Compare, ReportDurablePosition};
 
-/// Lets the rollback guard call the other members, over this node's connections.
+/// Lets the rollback guard call the other members over this node's connections. The guard uses these calls to detect a node that
+/// has started on an older copy of its data directory.
 pub(crate) struct Witnesses(pub Dialer);
 
 #[async_trait]

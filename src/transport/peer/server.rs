@@ -104,8 +104,8 @@ impl Server {
         }
     }
 
-    /// Makes the server also answer nodes that call it by host name and prove the cluster secret. `names` holds `None` while
-    /// this node has no secret.
+    /// Makes the server also answer nodes that call it by host name and prove that they know the cluster secret. `names` holds
+    /// the `NameServer` that serves those calls, or `None` while this node has no cluster secret.
     #[must_use]
     pub fn with_names(self, names: watch::Receiver<Option<Arc<NameServer>>>) -> Self {
         Self { names, ..self }
@@ -312,9 +312,9 @@ impl Server {
                 false => Ok(None),
             }
         };
-        // Decide whether the caller's source address is genuine, because only a genuine address is charged to the rate limit. If
-        // the handshake got far enough to reject the caller, the address is genuine. After a failed or unfinished handshake, it
-        // may be spoofed unless it was validated before.
+        // `is_there` says whether the caller's source address is known to be genuine. Only a genuine address is charged to the
+        // rate limit. The address is genuine if the handshake got far enough to reject the caller. After a failed or unfinished
+        // handshake, it may be spoofed unless it was validated before.
         let is_there = match tokio::time::timeout(limit, shaken).await {
             Ok(Ok(Some(connection))) => return Some(connection),
             Ok(Ok(None) | Err(ConnectingError::LocallyRejected { .. })) => true,

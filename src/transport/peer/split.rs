@@ -1,4 +1,5 @@
-//! Prevents split brain: nodes exchange statements, so that a cluster never splits into two that both acknowledge writes.
+//! Prevents split brain: a cluster must never split into two that both acknowledge writes. To this end, nodes exchange messages
+//! called statements.
 //!
 //! A `statement` lists the runs of `aspen-node recover` that its sender knows of. It also has the sender's testimony: how far
 //! its log goes, whether it votes and serves, and which rollbacks it knows of. The [`watch`] module sends statements without the
@@ -8,8 +9,8 @@
 //! # Invariants
 //!
 //! - A node whose cluster was replaced by a recovery connects to members only to exchange statements.
-//! - The recovered node dials under a temporary key. It may be a copy of a node that still runs, and under the same key iroh
-//!   would mistake its address for the original's.
+//! - The node on which the recovery ran dials under a temporary key pair. That node may be a copy of one that still runs. If
+//!   both used the same key, iroh would mistake the copy's address for the original's.
 
 mod asking;
 pub mod record_file;

@@ -1,4 +1,4 @@
-//! Tunnels the client port over iroh, as `aspen connect` uses it (`aspen/client/2`).
+//! Tunnels connections to a node's client port over iroh, with the protocol `aspen/client/2`. `aspen connect` uses such a tunnel.
 //!
 //! The client sends a `Hello` on the first stream, and the node answers on that stream with a `Report` twice a second. Each
 //! further stream carries the bytes of one TCP connection. A node refuses a client by closing the connection with a code and an
@@ -41,8 +41,9 @@ const NOT_NOW: u32 = 503;
 /// it must stay stable.
 const OTHER_CLUSTER_REASON: &str = "it is not a member of the ticket's cluster";
 
-/// The close reason that replaces `OTHER_CLUSTER_REASON` if the node's cluster and the ticket's cluster are related: `aspen-node
-/// recover` created one from the other. Clients compare the text, so it must stay stable.
+/// The reason with which a node closes the connection if the client's hello names a different but related cluster. Two clusters
+/// are related if `aspen-node recover` created one from the other. For an unrelated cluster, the reason is
+/// `OTHER_CLUSTER_REASON`. Clients compare the text, so it must stay stable.
 const RECOVERED: &str = "its cluster has another ID than the ticket's, because of `aspen-node recover`";
 
 /// The first message of a client. Must stay stable.

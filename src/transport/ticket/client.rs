@@ -10,7 +10,8 @@ use super::join::{CLIENT_TICKET_KIND, JoinSecret, JoinTicket};
 use super::node::NodeTicket;
 use super::saved;
 
-/// The addresses of a cluster, and optionally a secret that admits one client key to it.
+/// A ticket with which a client connects to a cluster. It has the addresses of some members, and optionally a secret with which
+/// one client can get its public key admitted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 #[display("{}", self.encode_string())]
 pub struct ClientTicket {

@@ -36,7 +36,8 @@ impl JoinSecret {
     }
 }
 
-/// A secret that admits new nodes, and the addresses of members that can verify it.
+/// A ticket with which new nodes join a cluster. It has a secret that admits them, and the addresses of members that can verify
+/// the secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 #[display("{}", self.encode_string())]
 pub struct JoinTicket {
@@ -73,7 +74,8 @@ impl JoinTicket {
     /// line.
     pub fn hide_in(message: &str) -> String {
         [Self::KIND, CLIENT_TICKET_KIND].into_iter().fold(message.to_owned(), |message, kind| {
-            // Skip letters of either case and line breaks, because a ticket may be in upper case or wrapped over lines.
+            // The characters that count as part of the ticket, and are hidden. They include upper-case letters and line breaks,
+            // because a ticket may be in upper case or wrapped over lines.
             let is_of_ticket = |c: char| c.is_ascii_alphanumeric() || matches!(c, '\r' | '\n');
             let lower = message.to_ascii_lowercase();
             let mut shown = String::new();

@@ -21,7 +21,8 @@ pub(crate) const WIRE_MESSAGE_MAX_BYTES: u64 = 16 * 1024 * 1024;
 /// stream's first message.
 pub(crate) const WIRE_REQUEST_READ_TIMEOUT_MS: u64 = 5_000;
 
-/// Timeout for the peer to accept a message with one or more answers. It is longer than the timeout of the node or client that asked.
+/// How long a write may wait for the peer to accept a message with one or more answers. This is longer than the request timeout
+/// of the node or client that waits for those answers.
 pub(crate) const WIRE_ANSWER_TIMEOUT_MS: u64 = 10_000;
 
 /// The most bytes that a message's length prefix, a varint, can take.
@@ -30,8 +31,8 @@ const LEN_MAX_BYTES: usize = 4;
 /// The most memory that is allocated for a message before its bytes arrive. Most messages fit.
 const FIRST_BUFFER_MAX_BYTES: usize = 8 * 1024;
 
-/// When a message's receive buffer is full, it grows by at most this factor times the bytes received so far. The factor is large
-/// to keep reallocations few, because each one may copy the buffer.
+/// Limits how fast a message's receive buffer grows. A full buffer is extended by at most this many times the bytes received so
+/// far. The factor is large to keep reallocations few, because each one may copy the buffer.
 const BUFFER_GROWTH_FACTOR: usize = 32;
 
 const _: () = assert!((limits::APPEND_BATCH_MAX_BYTES as u64) * 2 < WIRE_MESSAGE_MAX_BYTES);

@@ -92,8 +92,8 @@ pub(crate) struct Hello {
     /// The random boot numbers that identify the caller's most recent starts, newest first.
     #[serde(deserialize_with = "or_empty")]
     pub boots: Vec<u64>,
-    /// The caller's report of how far its log goes, whether it votes and serves, and which nodes it knows to have started on a
-    /// rolled-back data directory.
+    /// The caller's report on its own state: how far its log goes, and whether it votes and serves requests. The report also
+    /// lists the nodes that the caller knows to have started on an older copy of their data directory.
     #[serde(deserialize_with = "or_empty")]
     pub testimony: Option<Testimony>,
 }
@@ -103,7 +103,7 @@ pub(crate) struct Hello {
 pub(crate) struct Welcome {
     /// The answering node.
     pub node_id: NodeId,
-    /// Its cluster, if it belongs to one.
+    /// The answering node's cluster, if it belongs to one.
     pub cluster_id: Option<ClusterId>,
     /// The answering node's key and current addresses.
     pub info: NodeInfo,
@@ -112,12 +112,13 @@ pub(crate) struct Welcome {
     /// The random boot numbers that identify the answering node's most recent starts, newest first.
     #[serde(deserialize_with = "or_empty")]
     pub boots: Vec<u64>,
-    /// The answering node's report of how far its log goes and whether it votes and serves, with its response to the caller's report.
+    /// The answering node's report on its own state: how far its log goes, and whether it votes and serves requests. It includes
+    /// the response to the same report in the caller's hello.
     #[serde(deserialize_with = "or_empty")]
     pub testimony: Option<Testimony>,
 }
 
-/// Deserializes a field at the end of a message, and returns the field's default if that fails. This keeps messages readable
+/// Deserializes a field at the end of a message, and returns the field's default if that fails. This lets a node decode messages
 /// from earlier releases, which do not send the field.
 #[expect(clippy::unnecessary_wraps, reason = "serde asks for a result")]
 pub(crate) fn or_empty<'de, D: serde::Deserializer<'de>, T: Deserialize<'de> + Default>(
@@ -177,8 +178,9 @@ pub(crate) enum RaftRpcProtocol {
     /// The leader transfers its leadership.
     #[rpc(tx = oneshot::Sender<Result<TransferReply, String>>)]
     TransferLeader(TransferLeadership),
-    /// One request that only the leader can serve, on its own stream. It carries disk reports and reads through the leader.
-    /// Members without a control actor also use it for control plane calls.
+    /// Forwards one request to the leader, on a stream of its own. This is used for reports on disk status, and for reads that
+    /// the leader serves. A member that runs no control actor (the actor that handles changes to the cluster) also uses it to
+    /// request such changes.
     #[rpc(tx = oneshot::Sender<ForwardAnswer>)]
     Forward(Forwarded),
     /// Asks for the cluster's membership.
@@ -211,7 +213,8 @@ pub(crate) enum RaftRpcProtocol {
     /// plus those that it has stored from other members.
     #[rpc(tx = oneshot::Sender<Vec<Voucher>>)]
     Vouchers(AskVouchers),
-    /// Asks whether the callee's log has the caller's entries. It needs cluster version 5.
+    /// Asks the leader whether its log contains certain entries of the calling follower, to detect diverged logs. This requires
+    /// cluster version 5.
     #[rpc(tx = oneshot::Sender<Option<Reply>>)]
     Compare(Compare),
 }
@@ -258,7 +261,8 @@ pub(crate) type ForwardAnswer = Result<ForwardReply, ClusterError>;
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct AskMembers;
 
-/// A follower's request that its leader check whether the leader's log has these entries of the follower.
+/// A follower's request to check for diverged logs. It asks the leader whether the leader's log contains certain entries of the
+/// follower.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Compare(pub Question);
 
@@ -321,7 +325,7 @@ pub(crate) struct OfferGrowing(pub InstallSnapshot);
 pub(crate) struct OfferSnapshot {
     /// The snapshot's metadata and total length.
     pub header: InstallSnapshot,
-    /// The checksum of its chunks.
+    /// The checksum of the snapshot's chunks.
     pub checksum: u32,
 }
 

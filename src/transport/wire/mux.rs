@@ -23,8 +23,8 @@ use super::frame::WIRE_MESSAGE_MAX_BYTES;
 /// flight.
 pub(crate) const FORWARD_BATCH_MAX_COUNT: usize = 256;
 
-/// A batch takes no further requests or answers once its payload reaches this many bytes. For answers, the payload is the data
-/// that was read.
+/// The payload size at which a batch of requests or answers is full, and takes no further item. The payload of an answer is the
+/// data that its request has read.
 const FORWARD_BATCH_MAX_BYTES: usize = 1024 * 1024;
 
 const _: () =

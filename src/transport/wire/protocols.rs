@@ -1,11 +1,16 @@
-//! The protocols of the peer port: their names, who may call each, how a caller is authenticated, and which handler serves it.
+//! The table of protocols that a node serves on its iroh endpoint. For each protocol, it gives the name, who may call it, how a
+//! caller is authenticated, and which handler serves it.
 //!
-//! This table is a security boundary. Three components read it: the check of a caller's key after the handshake, the screening
-//! that begins after a flood of unknown callers, and the server.
+//! This table is a security boundary. Three components read it:
+//!
+//! - The check of a caller's public key after the handshake.
+//! - The screening, which rejects unknown keys during the handshake once there has been a flood of unknown callers.
+//! - The server.
 //!
 //! # Invariants
+//!
 //! - A protocol that anyone may call reads one message of limited size before its caller is authenticated.
-//! - Any other protocol reads nothing from a key that may not call it.
+//! - Any other protocol reads nothing from a caller whose key is not allowed to use it.
 
 use aspen_membership::recovery::notices::NOTICES_MAX_BYTES;
 use aspen_membership::vouchers::VOUCHERS_MAX_BYTES;
@@ -30,7 +35,8 @@ pub(crate) const ALPN_VOUCHER: &[u8] = b"aspen/voucher/1";
 pub(crate) const ALPN_RECOVERY: &[u8] = b"aspen/recovery/1";
 /// The control plane's `ractor_cluster` sessions between members.
 pub(crate) const ALPN_ACTOR: &[u8] = b"aspen/actor/2";
-/// The control plane's older calls to a node's agent, which are used with members that have no control actor.
+/// The ALPN of the older protocol for management calls, which go to a node's agent. It is used with members that run no control
+/// actor (the actor that handles changes to the cluster).
 pub(crate) const ALPN_AGENT: &[u8] = b"aspen/agent/1";
 
 /// Size limit of a request to join a cluster or to apply for a node ID. Such a request holds a secret and some addresses.
@@ -43,8 +49,8 @@ pub(crate) const NAME_REQUEST_MAX_BYTES: u64 = 4 * 1024;
 /// Size limit of the hello, the first message that a tunnel client sends.
 pub(crate) const CLIENT_HELLO_MAX_BYTES: u64 = 256;
 
-/// Size limit of a message on `ALPN_RECOVERY`. Release 0.1.3 accepts only [`NOTICES_MAX_BYTES`]. A message stays within that
-/// smaller limit unless it reports 16 recoveries.
+/// Size limit of a message on `ALPN_RECOVERY`, on which nodes report runs of `aspen-node recover`. Release 0.1.3 has the smaller
+/// limit [`NOTICES_MAX_BYTES`]. A message exceeds that limit only if it reports 16 recoveries.
 pub(crate) const STATEMENT_MAX_BYTES: u64 = NOTICES_MAX_BYTES + 2 * 1024;
 
 /// One protocol of the peer port.
@@ -81,12 +87,13 @@ pub(crate) enum Proof {
     ClientKeyOrTicket,
     JoinTicket,
     ClusterSecret,
-    /// The caller's key must be listed in the settings, or be a former member's key. A join ticket is accepted too, except once
-    /// a flood of unknown callers has turned on screening.
+    /// The caller's public key must be listed in the settings, or belong to a former member. A join ticket is normally accepted
+    /// too. It is not accepted after a flood of unknown callers, because the node then rejects unknown keys during the
+    /// handshake.
     MachineKey,
     /// The caller must present vouchers (signed member lists) that show it to be a member.
     Vouchers,
-    /// The caller's statement about recoveries must be signed with a member's key.
+    /// The caller must send a statement (its report of runs of `aspen-node recover`) that is signed with a member's key.
     SignedStatement,
 }
 

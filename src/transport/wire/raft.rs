@@ -78,11 +78,11 @@ impl From<raft::VoteRequest<TypeConfig>> for VoteRequest {
 }
 
 impl VoteRequest {
-    /// Converts this message into openraft's vote request. `own` is the current vote of the node that received it.
+    /// Converts this message into openraft's vote request. `own` is the current Raft vote of the node that received the message.
     ///
-    /// openraft honours a leadership transfer only if the request names the vote that the receiver currently follows. The wire
-    /// message has only the flag `is_transfer`, so this fills in `own`. If the receiver has already reached the candidate's
-    /// term, the transfer is outdated, and the request names no vote.
+    /// openraft honours a leadership transfer only if the request's `leadership_transfer_from` equals the receiver's current
+    /// vote. The wire message has only the flag `is_transfer`, so this sets that field to `own`. If the receiver has already
+    /// reached the candidate's term, the transfer is outdated, and the field is `None`.
     pub(crate) fn for_voter(self, own: Vote) -> raft::VoteRequest<TypeConfig> {
         let Self { vote, last_log_id, is_transfer } = self;
         let counts = is_transfer && own.leader_id().term < vote.leader_id().term;

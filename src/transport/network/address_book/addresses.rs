@@ -1,10 +1,11 @@
-//! Merges the addresses of a node from all sources: its hello, the membership, its declaration, DNS and gossip.
+//! Merges another node's addresses from all sources: its hello, the membership, the operator's declaration of the node, DNS and
+//! gossip.
 //!
 //! # Invariants
 //!
 //! - A dial tries the addresses of all sources, so a wrong source cannot displace a right one.
-//! - A list that is stored or passed on has at most [`PEER_ADDRESSES_MAX_COUNT`] addresses. It begins with the address that last
-//!   worked, followed by the first address of each source.
+//! - An address list that is stored or passed on has at most [`PEER_ADDRESSES_MAX_COUNT`] addresses. It begins with the address
+//!   that last worked, followed by the first address of each source.
 
 use std::net::SocketAddr;
 
@@ -56,7 +57,7 @@ fn limited(node_id: NodeId, mut info: NodeInfo) -> Peer {
 }
 
 impl State {
-    /// A node's info with the addresses of all sources.
+    /// Returns the `NodeInfo` of a known node, with its addresses from all sources merged, including DNS and gossip.
     pub(super) fn merged(&self, node_id: NodeId) -> Option<NodeInfo> {
         let resolved: Vec<SocketAddr> =
             self.resolved(&self.known.info(node_id)?.public_key).copied().collect();

@@ -30,7 +30,8 @@ impl AddressBook {
         self.lock().known.is_listed(key)
     }
 
-    /// Forgets the declared nodes that have the ID or the key of `peer` but not both, and returns their keys. See
+    /// Forgets each operator-declared node that conflicts with `peer`: it has the same ID but another public key, or the same
+    /// key but another ID. Returns the keys of the forgotten nodes. See
     /// [`KnownNodes::forget_conflicting`](aspen_membership::known::KnownNodes::forget_conflicting).
     pub(crate) fn forget_conflicting(&self, peer: &Peer) -> Vec<PublicKey> {
         let mut state = self.lock();

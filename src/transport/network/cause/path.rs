@@ -19,11 +19,11 @@ use tokio::time::timeout;
 /// The UDP payload of a large probe. It is the size of QUIC's first packet (RFC 9000, section 14.1).
 const LARGE_BYTES: u16 = 1_200;
 
-/// The UDP payload of a small probe. It fits through any link, and is still larger than the answer to a probe.
+/// The UDP payload of a small probe. It fits through any link, but is still larger than the answer to a probe, so the answer fits too.
 const SMALL_BYTES: u16 = 128;
 
-/// The number of large probe packets. Each is sent between two small ones, and a small MTU is reported only if just the small
-/// ones are answered. So random loss, or a node that is still starting, is not mistaken for a small MTU.
+/// The number of large probe packets. Each is sent between two small ones. A small MTU is reported only if all small probes are
+/// answered, and no large one. So random loss, or a node that is still starting, is not mistaken for a small MTU.
 const LARGE_COUNT: u8 = 4;
 
 /// How long to wait for the answers to all probes. It is enough even for a path between continents.
@@ -50,8 +50,9 @@ pub(super) fn lacks_route(ip: IpAddr) -> bool {
     matches!(open(&any, SocketAddr::new(ip, 1)), Err(Some(Obstacle::NoRoute)))
 }
 
-/// Checks the path to `addr` without sending anything, by connecting a new UDP socket from the IP address of one of the `bound`
-/// sockets. Returns that socket, or the obstacle that was found. `Err(None)` is a failure that says nothing about the path.
+/// Checks the path to `addr` without sending anything. It opens a new UDP socket on the IP address of one of this endpoint's
+/// `bound` sockets, and connects it to `addr`. Returns that socket, or the obstacle that was found. `Err(None)` is a failure
+/// that says nothing about the path.
 pub(super) fn open(bound: &[SocketAddr], addr: SocketAddr) -> Result<UdpSocket, Option<Obstacle>> {
     let own = bound.iter().find(|own| own.is_ipv4() == addr.is_ipv4()).ok_or(Obstacle::NoSocket)?;
     let socket = UdpSocket::bind((own.ip(), 0)).map_err(|_| None)?;

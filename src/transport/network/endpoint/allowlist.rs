@@ -1,5 +1,5 @@
-//! Checks the caller's key after the handshake. Rejects a connection if the key is unknown, or if it is a client's key and the
-//! protocol is only for nodes.
+//! Checks the public key of each incoming connection after the handshake. Rejects the connection if the key is unknown, or if it
+//! is a client's key and the protocol is only for nodes.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,12 +17,12 @@ use crate::ticket::node::public_key;
 use crate::wire::messages::REFUSED;
 use crate::wire::protocols::{Callers, Protocol};
 
-/// The most rejected keys that are remembered to limit how often each is logged. While the table is full, further rejections are
-/// not logged, because an operator would not read about more keys than this.
+/// The maximum number of rejected public keys that are remembered, in order to limit how often each is logged. While this many
+/// are remembered, further rejections are not logged, because an operator would not read about more keys than this.
 const REJECTED_KEYS_MAX_COUNT: usize = 64;
 
-/// A rejected key is logged only if it is still unknown after this time. Rejections are normal while a node joins, because it
-/// connects to the members before all of them know about it.
+/// The rejection of an unknown public key is logged only if the key is still unknown after this time. Rejections are normal
+/// while a node joins, because it connects to the members before all of them know about it.
 const JOINING_GRACE_MS: u64 = 5_000;
 
 /// The reason that is sent to a caller whose key is unknown.
@@ -115,7 +115,7 @@ pub(crate) struct HandshakeCheck {
 }
 
 impl HandshakeCheck {
-    /// Returns a check that admits the allowed keys.
+    /// Creates a handshake check that admits the public keys in `allowed_keys`.
     pub(crate) fn new(
         allowed_keys: AllowedKeys,
         log: RejectionLog,
@@ -143,9 +143,11 @@ impl HandshakeCheck {
 
 impl EndpointHooks for HandshakeCheck {
     async fn after_handshake(&self, connection: &Connection) -> AfterHandshakeOutcome {
-        // Skip the check in two cases. If this node dialed the connection, the handshake has already checked the other side's
-        // key. If this node has no ID yet, other code turns callers away, because a member that is rejected here would suspect
-        // that it was removed from the cluster.
+        // Accept the connection without a check in two cases:
+        //
+        // - This node dialed it, so the handshake has already checked the other side's key.
+        // - This node has no ID yet. Other code then refuses the caller, because a member that is rejected here would suspect
+        //   that it was removed from the cluster.
         if connection.side() == Side::Client || !self.metadata.is_named() {
             return AfterHandshakeOutcome::Accept;
         }

@@ -1,4 +1,5 @@
-//! Chooses the addresses that this node announces in hellos, tickets and mDNS. From there they also reach the membership.
+//! Chooses the addresses that this node announces to its peers: in its hello (the first message of a connection), in tickets and
+//! in mDNS. The membership also gets the node's addresses from these.
 //!
 //! A machine that runs containers has hundreds of addresses, of which perhaps one is reachable from outside. So each address is
 //! classified by [`Kind`], and only the addresses of the most reachable kind are announced. An address of another kind is added
@@ -8,8 +9,8 @@
 //! # Invariants
 //!
 //! - At most [`PEER_ADDRESSES_MAX_COUNT`] addresses are announced. Other nodes refuse a ticket with more.
-//! - If all addresses fit within the limit, their order does not depend on which of them members use. So a change of the path in
-//!   use does not change the announcement, and causes no new hello.
+//! - If all addresses fit within the limit, their order does not depend on which of them members use. So a switch to another
+//!   path does not change the announcement, and causes no new hello.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -19,8 +20,12 @@ use crate::network::interfaces::networks::{Network, Networks};
 use crate::network::interfaces::{Address, Kind};
 use crate::wire::messages::PEER_ADDRESSES_MAX_COUNT;
 
-/// Returns the addresses that this node should announce. `bound` has the addresses of its sockets, `addresses` those of the
-/// machine's interfaces, and `seen` those that members have reported for it.
+/// Returns the addresses that this node should announce to its peers. It chooses from these, and leaves out those that
+/// `networks` forbids:
+///
+/// - `bound`: the addresses of this node's sockets.
+/// - `addresses`: the addresses of the machine's interfaces.
+/// - `seen`: the addresses from which other members see this node's packets arrive.
 pub(super) fn choose(
     bound: &[SocketAddr],
     addresses: &[Address],
@@ -53,7 +58,8 @@ pub(super) fn choose(
     external.chain(local).filter(|addr| taken.insert(*addr)).take(PEER_ADDRESSES_MAX_COUNT).collect()
 }
 
-/// Combines `ip` with the port of the wildcard socket of the same IP version, if there is such a socket.
+/// Returns the socket address at which this node listens on `ip`, if `bound` has a wildcard socket of the same IP version. The
+/// result is `ip` with that socket's port.
 pub(super) fn on_wildcard(bound: &[SocketAddr], ip: IpAddr) -> Option<SocketAddr> {
     let socket = bound.iter().find(|addr| addr.ip().is_unspecified() && addr.is_ipv4() == ip.is_ipv4())?;
     Some(SocketAddr::new(ip, socket.port()))

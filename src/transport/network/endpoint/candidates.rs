@@ -5,8 +5,8 @@
 //!
 //! # Invariants
 //!
-//! No private address is offered before a connection needs it. iroh sends the current candidates with each handshake, so it
-//! would be too late to withdraw them then.
+//! No private address is offered before a connection needs it. Offering it first and withdrawing it later would not work,
+//! because iroh already sends the current candidates with each handshake.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -59,9 +59,12 @@ pub(super) fn local_ip(connection: &Connection) -> Option<IpAddr> {
     }
 }
 
-/// Chooses which addresses of `all` to offer for hole punching: all of them if some connection lacks a direct path, and
-/// otherwise normally just the public ones. `used` has the [`local_ip`] of each connection. `external` has the addresses that
-/// iroh offers in any case.
+/// Chooses which of this machine's addresses, `all`, to offer to peers for hole punching. Offers all of them if some connection
+/// lacks a direct path. Otherwise offers the public ones, and falls back to private ones only if iroh would have no address for
+/// its open connections.
+///
+/// `used` has the [`local_ip`] of each connection, which is `None` without a direct path. `external` has the addresses that iroh
+/// offers in any case.
 pub(super) fn choose(
     all: &BTreeSet<SocketAddr>,
     used: &BTreeSet<Option<IpAddr>>,

@@ -23,16 +23,16 @@ const CONGESTED_LOSS_RATE: f64 = 0.02;
 /// packets in a row exceed `CONGESTED_LOSS_RATE`.
 const PACKET_WEIGHT: f64 = 1.0 / 512.0;
 
-/// The lowest rate at which packets are paced. After a packet loss on a nearly idle path, BBR mistakes the path's low traffic
-/// for the link's rate. Pacing at that rate would delay a Raft vote by a round trip. On a link that is slower than this minimum,
-/// the congestion window still limits the traffic.
+/// The minimum pacing rate, below which a path's packets are never slowed down. After a packet loss on a nearly idle path, BBR
+/// mistakes the path's low traffic for the link's capacity. Pacing at that low rate would delay a Raft vote by a round trip. On
+/// a link that is slower than this minimum, the congestion window still limits the traffic.
 const PACING_MIN_BYTES_PER_S: u64 = 250_000;
 
 /// The pacing rate, as a percentage of the rate that BBR asks for.
 ///
-/// It is above 100 because noq's pacer carries over at most 2 ms of unused sending time. A busy thread misses some of its
-/// sending time and sends below the pacing rate, and BBR would mistake that for the link's rate. Despite the faster pacing, the
-/// congestion window keeps the link's queue near one round trip.
+/// It is above 100 to make up for sending time that a busy thread misses. The pacer of noq, the QUIC library, carries over at
+/// most 2 ms of unused sending time. So a busy thread sends below the pacing rate, and BBR would mistake that for the link's
+/// capacity. Despite the faster pacing, the congestion window keeps the link's queue near one round trip.
 const PACING_PERCENT: u64 = 150;
 
 /// The factory that creates a `PathController` for each QUIC path. That controller chooses CUBIC or BBR by the path's round-trip time.
@@ -125,9 +125,9 @@ impl Controller for PathController {
 
     fn on_end_acks(&mut self, now: Instant, in_flight: u64, app_limited: bool, largest_pn: Option<u64>) {
         self.inner.on_end_acks(now, in_flight, app_limited, largest_pn);
-        // Call `on_end_acks` a second time, so that BBR stays in an application-limited phase. The first call ends the previous
-        // such phase, but does not begin a new one. Outside such a phase, BBR would mistake the heartbeats of an idle path for
-        // the link's capacity.
+        // Works around BBR mistaking the heartbeats of an idle path for the link's capacity. BBR avoids that mistake only during
+        // an application-limited phase, in which it knows that the sender has little to send. The first call of `on_end_acks`
+        // ends the previous such phase, so a second call is needed to begin a new one.
         if app_limited && !self.is_local {
             self.inner.on_end_acks(now, in_flight, app_limited, largest_pn);
         }

@@ -32,8 +32,8 @@ const UNSUBSCRIBE_PAUSES_MS: [u64; 5] = [0, 10, 100, 1_000, 10_000];
 /// is also set for the whole process.
 static IS_HIDDEN: AtomicBool = AtomicBool::new(false);
 
-/// Configures netwatch for a node's process. Normally it hides the machine's interfaces from iroh, so that iroh knows only the
-/// addresses that Aspen gives it.
+/// Configures which of the machine's addresses netwatch, iroh's network monitor, can see in a node's process. Normally it sees
+/// none, so that iroh knows only the addresses that Aspen gives it.
 ///
 /// The exception is a node that learns its public address from its relay. iroh asks the relay for that address only if it has
 /// found an interface. So such a node lets iroh see the addresses that `best` selects.
@@ -48,7 +48,8 @@ pub fn configure_node(relay: &Relay, networks: Networks) {
     show_only(move || if is_hidden { Vec::new() } else { best(&interfaces::current(), &networks) });
 }
 
-/// Configures netwatch for a client's process: iroh sees only the addresses that `best` selects.
+/// Configures netwatch, iroh's network monitor, for a client's process. It then sees only those of the machine's addresses that
+/// `best` selects.
 pub(crate) fn configure_client() {
     show_only(|| best(&interfaces::list(), &Networks::default()));
 }
@@ -58,8 +59,12 @@ pub(crate) fn sees_interfaces() -> bool {
     !IS_HIDDEN.load(Ordering::Relaxed)
 }
 
-/// Selects the addresses that iroh may see: those that a node would announce, and the source addresses of the default routes. A
-/// machine that has neither gets loopback.
+/// Selects which of this machine's `addresses` iroh may see, and returns them as one interface:
+///
+/// - Those that a node on this machine would announce to its peers if it listened on all interfaces.
+/// - The source addresses of the default routes.
+///
+/// Addresses that `networks` does not permit are left out. A machine that has no addresses gets loopback.
 fn best(addresses: &[Address], networks: &Networks) -> Vec<Interface> {
     let wildcards = [(Ipv4Addr::UNSPECIFIED, 0).into(), (Ipv6Addr::UNSPECIFIED, 0).into()];
     let announced = announced::choose(&wildcards, addresses, networks, &Seen::default());

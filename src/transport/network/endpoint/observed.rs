@@ -23,12 +23,12 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::network::interfaces;
 use crate::wire::messages::PEER_ADDRESSES_MAX_COUNT;
 
-/// The most NAT addresses that this node advertises. An ordinary NAT has one for each uplink. A symmetric NAT shows each member
-/// a different address, which no other member can use, so advertising more would not help.
+/// The maximum number of NAT addresses that this node advertises to its peers. An ordinary NAT has one for each uplink. A
+/// symmetric NAT shows each member a different address, which no other member can use, so advertising more would not help.
 const OBSERVED_MAX_COUNT: usize = 4;
 
-/// The most addresses in `Seen::local`: this machine's own addresses that members have reported. With this limit, they always
-/// fit into the node's announced addresses, together with the NAT addresses.
+/// The maximum length of `Seen::local`, the list of this machine's own addresses at which members have seen it. The limit leaves
+/// space for the NAT addresses, so that both lists always fit into the node's announced addresses.
 const LOCAL_MAX_COUNT: usize = PEER_ADDRESSES_MAX_COUNT - OBSERVED_MAX_COUNT;
 
 /// The source addresses that members see on this endpoint's packets, split into NAT addresses and this machine's own.
@@ -66,10 +66,10 @@ impl ObservedAddresses {
         self.seen.subscribe()
     }
 
-    /// Records that the member `by` sees this endpoint at `addr`.
+    /// Records that the member `by` sees this endpoint's packets arrive from `addr`.
     ///
-    /// If `addr` is a NAT address that no member has reported before, the earlier reports may be outdated. The reports of
-    /// members for which `is_current` is false are then dropped, because those members cannot update them.
+    /// If `addr` is a NAT address that no member has reported before, the other members' reports may be outdated. `is_current`
+    /// must say whether a member can still update its report. The reports of those that cannot are then dropped.
     pub(crate) fn note(&self, by: NodeId, addr: SocketAddr, is_current: impl Fn(NodeId) -> bool) {
         let mut reports = self.reports.lock().expect("no code panics while it holds this lock");
         let mut seen = self.seen.borrow().clone();

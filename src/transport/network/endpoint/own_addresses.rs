@@ -1,8 +1,8 @@
-//! Keeps the endpoint up to date when this machine's addresses change. This module does that in place of iroh's own network monitor.
+//! Keeps the iroh endpoint up to date when this machine's addresses change, in place of iroh's own network monitor.
 //!
 //! # Invariants
 //!
-//! An address that is neither announced nor in use can be added or removed without affecting any connection.
+//! No connection is affected when the machine gains or loses an address that this node neither announces nor uses.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -111,8 +111,8 @@ impl OwnAddresses {
         }
     }
 
-    /// Returns those of `addresses` whose appearance or removal can affect a network path. It leaves out private addresses of
-    /// containers and of machine-internal networks, unless they are announced.
+    /// Returns those of `addresses` whose appearance or removal can affect a network path. That is all of them, except private
+    /// addresses of containers or of networks within this machine. Even those are included if this node announces them.
     fn relevant<'a>(&self, addresses: &'a [Address]) -> Vec<&'a Address> {
         let announced = self.announced.borrow();
         let is_relevant = |own: &&Address| {

@@ -1,7 +1,8 @@
-//! Attaches a socket filter, with which the kernel drops incoming datagrams from networks that `iroh_allow` and `iroh_deny` do
-//! not permit.
+//! Attaches a socket filter, with which the kernel drops incoming datagrams from networks that the settings `iroh_allow` and
+//! `iroh_deny` do not permit.
 //!
-//! QUIC uses a path only after a reply has arrived over it, so the filter blocks the path regardless of the other node's settings.
+//! Filtering incoming datagrams is enough to block a path, whatever the other node's settings are, because QUIC uses a path only
+//! after a reply has arrived over it.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};

@@ -19,20 +19,21 @@ const WIRE_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 /// The receive window of one stream, which is the most unread bytes that a peer may send on it. That is enough to keep sending
 /// at 100 Mbit/s while a lost packet is resent, which takes two round trips of 80 ms.
 ///
-/// The window must stay below the total size of 2,048 minimum-size packets. If every second packet in such a window were lost,
-/// the stream would have 1,024 gaps. noq, the QUIC library, closes a connection if a stream has more gaps than that.
+/// The window must stay below the total size of 2,048 minimum-size packets. noq, the QUIC library, closes a connection if a
+/// stream has more than 1,024 gaps. A larger window could have that many if every second packet were lost.
 const WIRE_STREAM_WINDOW_BYTES: u32 = 2_000_000;
 
 /// The most QUIC paths of one connection. A connection uses only a few at a time. But noq, the QUIC library, never frees the IDs
 /// of some failed paths, so spare IDs are needed (`connection/worn_out.rs`).
 pub(crate) const PATHS_MAX_COUNT: u32 = 16;
 
-/// The number of keep-alive pings that are sent within one path's idle timeout. That timeout starts only at the first unanswered
-/// packet. So with fewer pings, a connection takes longer to notice a dead path and switch to another.
+/// The number of keep-alive pings that are sent on a path within its idle timeout. That timeout starts only at the first
+/// unanswered packet. So with fewer pings, a connection takes longer to notice a dead path and switch to another.
 const PINGS_PER_PATH_TIMEOUT: u32 = 4;
 
-/// The accepting side sends its keep-alive ping this much later than the dialing side. The dialer's ping then arrives first, and
-/// makes the second ping unnecessary. The delay covers a round trip within one network, and a timer that fires late.
+/// How much later than the dialing side the accepting side of a connection schedules its keep-alive ping. The dialer's ping then
+/// arrives first, and makes the second ping unnecessary. The delay covers a round trip within one network, and a timer that
+/// fires late.
 const PING_DELAY_MS: u64 = 50;
 
 /// The interval of QUIC's built-in pings on connections that Aspen keeps alive itself, in `connection/keep_alive.rs`. It is the
@@ -43,7 +44,7 @@ const RARE_PING_INTERVAL: Duration = Duration::from_secs(5);
 const DATAGRAM_BUFFER_BYTES: usize = 256;
 
 /// The most streams that a caller may open before it is admitted. One stream carries its hello or its ticket. A second is
-/// allowed so that the node can detect a caller that opens another stream without waiting for the answer.
+/// allowed only so that this node can detect a caller that opens more streams without waiting for the answer to the first.
 pub(crate) const WIRE_UNKNOWN_STREAMS_MAX_COUNT: u32 = 2;
 
 /// The receive window of a connection whose caller is not admitted yet. Such a caller needs to send only its hello, which has a
@@ -84,9 +85,9 @@ fn accepting(timeouts: &LinkTimeouts, relay: &Relay) -> QuicTransportConfigBuild
         .receive_window(VarInt::from_u32(WIRE_UNKNOWN_WINDOW_BYTES))
 }
 
-/// Lengthens QUIC's ping interval and idle timeouts if the node has no relay. Frequent pings serve to switch from a dead path to
-/// another, but without a relay there is no other path. `connection/keep_alive.rs` detects dead connections instead, and QUIC's
-/// timers are only a fallback.
+/// Makes QUIC's keep-alive pings rare, and its idle timeouts long, if the node uses no relay. Frequent pings let a connection
+/// switch quickly from a dead path to another, but without a relay there is no other path. `connection/keep_alive.rs` then
+/// detects dead connections, and QUIC's timers are only a fallback.
 fn with_rare_pings(
     builder: QuicTransportConfigBuilder,
     relay: &Relay,
@@ -134,8 +135,8 @@ pub(crate) fn quic_builder(timeouts: &LinkTimeouts) -> QuicTransportConfigBuilde
 fn ping_delay(relay: &Relay) -> Duration {
     match relay {
         Relay::Disabled => Duration::from_millis(PING_DELAY_MS),
-        // With a relay, both sides must ping. Acknowledgements take the direct path even if it is dead, so the dialing side
-        // depends on this side's own pings, which arrive over the relay.
+        // With a relay, both sides must ping, so there is no delay. Acknowledgements take the direct path even if it is dead.
+        // The dialing side then hears from this side only through this side's own pings, which arrive over the relay.
         Relay::N0 | Relay::Url(_) => Duration::ZERO,
     }
 }

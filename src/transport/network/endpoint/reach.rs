@@ -124,9 +124,10 @@ impl Reach {
     }
 }
 
-/// The settings for one relay.
+/// Builds iroh's configuration for the relay at `url`. If `pass` is given, it is presented to the relay as a proof that this
+/// node holds a join ticket.
 pub(crate) fn config(url: RelayUrl, pass: Option<&RelayPass>) -> RelayConfig {
-    // iroh can learn its public address only from a relay that has TLS.
+    // Enable iroh's discovery of its public address only for an `https` relay, because that discovery needs TLS.
     let discovery = (url.scheme() == "https").then(Default::default);
     let config = RelayConfig::new(url, discovery);
     match pass {

@@ -11,8 +11,8 @@ use crate::ticket::join::JoinTicket;
 /// It must stay stable.
 const DOMAIN: &[u8] = b"aspen relay pass 1";
 
-/// Proves that the owner of a key holds a join ticket. It may cross the network unencrypted, because it is
-/// useless with any other key, and the ticket's secret cannot be derived from it.
+/// Proves to a relay that the node with a given public key holds a join ticket. The pass may cross the network unencrypted,
+/// because it is useless with any other key, and the ticket's secret cannot be derived from it.
 #[derive(Clone, PartialEq, Eq, derive_more::Debug)]
 #[debug("RelayPass")]
 pub struct RelayPass(String);

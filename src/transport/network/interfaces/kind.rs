@@ -1,8 +1,11 @@
-//! Classifies a machine's addresses as its own, as internal to it, as belonging to its containers, or as able to move between
-//! machines.
+//! Classifies each of this machine's IP addresses as one of these:
 //!
-//! A doubtful address counts as the machine's own, because failing to announce a reachable address does more harm than
-//! announcing a useless one.
+//! - an ordinary address of the machine (`Own`)
+//! - an address on a network that exists only within the machine (`Internal`)
+//! - an address that may move to another machine or go away (`Floating`)
+//! - an address that a container runtime has created (`Container`)
+//!
+//! A doubtful address counts as `Own`, because failing to announce a reachable address does more harm than announcing a useless one.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -52,7 +55,8 @@ pub(super) fn classify(links: &BTreeMap<u32, Link>, defaults: &[Option<IpAddr>])
             link.addresses.iter().map(|(net, _)| *net).filter(|net| !is_single(net)).collect();
         for (position, (net, flags)) in link.addresses.iter().enumerate() {
             let is_default = defaults.contains(&Some(net.addr()));
-            // For IPv6, `Secondary` means temporary.
+            // An alias is an extra address that may move or go away. On an IPv6 address, the flag `Secondary` means that it is
+            // temporary.
             let is_alias = flags.intersects(AddressHeaderFlags::Secondary | AddressHeaderFlags::Deprecated)
                 || is_single(net) && subnets.iter().any(|subnet| subnet.contains(net));
             let is_additional = is_single(net)

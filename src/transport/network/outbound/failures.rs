@@ -25,7 +25,8 @@ pub(crate) enum Step {
     Proxy {
         port: u16,
     },
-    /// The proxy has failed, but the direct connection works.
+    /// The fallback from a failed proxy to a direct connection. A cause that is recorded for this step says why the proxy was
+    /// bypassed.
     Bypass {
         port: u16,
     },

@@ -34,7 +34,8 @@ use url::Url;
 
 use super::upstream::Upstream;
 
-/// The most accepted connections whose tunnel is not established yet. Further connections wait. iroh opens a few for each relay.
+/// The maximum number of connections that the local proxy has accepted, but whose tunnel is not established yet. Further
+/// connections wait. iroh opens a few for each relay.
 const ARRIVALS_MAX_COUNT: usize = 64;
 
 /// Time for an accepted connection to establish its tunnel. iroh itself waits no longer than this.
@@ -43,7 +44,8 @@ const ARRIVAL_TIMEOUT_MS: u64 = 10_000;
 /// Pause after a failure to accept, such as for a lack of descriptors.
 const ACCEPT_RETRY_MS: u64 = 100;
 
-/// The running proxy on loopback. Dropping it closes the port. A tunnel ends when either of its sides does.
+/// The local HTTP proxy on loopback through which iroh connects to relays. Dropping it closes its port. Each tunnel stays open
+/// until one of its two sides closes.
 #[derive(Debug)]
 pub(super) struct Gateway {
     pub(super) url: Url,
@@ -98,7 +100,8 @@ async fn forward(request: Request<Incoming>, upstream: &Upstream) -> Option<Stat
     let authority = request.uri().authority()?.to_string();
     let far = upstream.connect(&format!("http://{authority}").parse().ok()?).await?;
     if request.method() != Method::CONNECT {
-        // This request is iroh's probe of an `http` relay. iroh uses only the status of the response.
+        // A request other than `CONNECT` is iroh's probe of an `http` relay. Forward it, and return only the response's status,
+        // which is all that iroh uses.
         let probe = Request::get(request.uri().path()).header(HOST, authority);
         return Some(exchange(far, probe).await.ok()?.0.status());
     }

@@ -17,8 +17,8 @@ use crate::network::cause::Cause;
 
 #[derive(Debug)]
 pub(super) struct SystemTrust {
-    /// The verifier is loaded only when needed. A node without relays never needs it, and reading the CAs opens
-    /// hundreds of files.
+    /// The certificate verifier with the trusted CAs. It is loaded only when needed, because reading the CAs opens hundreds of
+    /// files, and a node without relays never needs them.
     verifier: OnceLock<CaFile>,
     failures: Failures,
 }

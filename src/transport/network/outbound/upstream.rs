@@ -19,8 +19,8 @@ use super::resolver::SystemResolver;
 use super::trust::SystemTrust;
 use crate::network::cause::Cause;
 
-/// How long only the proxy is tried, before a direct connection is attempted too. So an unresponsive proxy delays each
-/// connection by this much.
+/// How long a connection through the proxy is tried alone, before a direct connection to the relay is attempted too. So an
+/// unresponsive proxy delays each connection by this much.
 const PROXY_HEAD_START_MS: u64 = 1_000;
 
 const _: () = assert!(PROXY_HEAD_START_MS < STALLED_AFTER_MS);

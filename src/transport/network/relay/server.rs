@@ -1,6 +1,6 @@
-//! The relay that a node serves for its own cluster.
+//! The relay server that a node can run for its own cluster. It forwards datagrams between endpoints that have no direct path.
 //!
-//! It speaks plain HTTP. A caller must prove that it owns its key, and must be one of these:
+//! It speaks plain HTTP. A caller must prove that it owns its public key, and must be one of these:
 //!
 //! - a member, a peer that an operator has declared, or a known client
 //! - a node that has joined with a ticket, and is not a member yet
@@ -12,8 +12,8 @@
 //! - Admitted callers have at most `RELAY_CLIENTS_MAX_COUNT` connections in total. A further caller is refused, and is told that
 //!   the limit is reached. Connections that are not admitted yet have their own limit (`relay_listener.rs`), so unauthenticated
 //!   callers cannot use up these slots.
-//! - A key that is no longer admitted cannot open a new connection. Its open connections are closed after `RELAY_GRACE_MS`,
-//!   within two of the periodic checks.
+//! - A key that is no longer admitted cannot open a new connection. Its open connections are closed after `RELAY_GRACE_MS`, and
+//!   at the latest at the second periodic check.
 //! - Datagrams that a connection does not read are dropped. To its users, a relay is a network that may lose datagrams.
 
 use std::collections::HashMap;
@@ -37,8 +37,8 @@ use crate::network::endpoint::relay_pass::RelayPass;
 use crate::network::relay_listener::{self, NOT_ADMITTED, RELAY_HANDSHAKE_TIMEOUT_MS, handlers};
 use crate::ticket::node::public_key;
 
-/// Pause between two checks whether connected callers are still admitted. A change of the membership triggers a check at once,
-/// but a change of the clients or tickets is noticed only by this periodic check.
+/// The interval at which the relay checks whether its connected callers are still admitted. A membership change triggers a check
+/// at once. A revoked client or ticket is noticed only by this periodic check.
 const RELAY_CHECK_INTERVAL_MS: u64 = 10_000;
 
 /// How long a revoked client or a removed member keeps its connection to the relay. The relay may be its only way to reach the
@@ -52,7 +52,7 @@ const FULL: &str = "this relay has reached its connection limit";
 
 /// The relay that this node serves.
 pub struct RelayServer {
-    /// The endpoint, which knows the admitted keys.
+    /// This node's endpoint, which knows the public keys that may use the relay.
     pub endpoint: Arc<NodeEndpoint>,
     /// Reads the replicated state, to look up join tickets and joining nodes. It is `None` on a node whose data is corrupt.
     pub reader: Option<StateReader>,
@@ -114,8 +114,8 @@ impl AccessControl for RelayAccess {
             }
             return Access::Deny { reason: Some(FULL.to_owned()) };
         }
-        // Ask the members for their membership, because the caller may have joined the cluster in a log entry that this node has
-        // not received yet.
+        // Trigger a query of the other members for their member lists. The rejected caller may have joined the cluster in a log
+        // entry that this node has not received yet.
         self.endpoint.book().have_members_asked();
         metrics::counter!("aspen_relay_rejected_total").increment(1);
         if self.endpoint.rejection_log.should_log(key) {
@@ -164,8 +164,9 @@ impl RelayAccess {
                     .flatten()
                     .is_some_and(|it| returns_to_vote(&it, reader.clock().now_ms()).is_some())
         };
-        // Accept only nodes that are still joining. Members were already accepted above, through the address book. A removed
-        // member's record may remain in the state, and must not admit it.
+        // Whether the caller has redeemed a join ticket, but has not become a member yet. Records of members do not count here,
+        // because a removed member's record may remain in the state. Current members were already accepted above, through the
+        // address book.
         let is_on_its_way = || {
             let nodes = reader.admitted();
             nodes.is_ok_and(|nodes| nodes.iter().any(|(_, node)| node.public_key == key && !node.is_member))
@@ -178,8 +179,8 @@ impl RelayAccess {
         client.shown.as_ref().is_some_and(holds_ticket) || is_on_its_way() || may_apply()
     }
 
-    /// Runs forever, and disconnects each client that has not been admitted for `RELAY_GRACE_MS`. It checks the clients
-    /// periodically, and after each change of the address book.
+    /// Runs forever, and disconnects each of the relay's clients `RELAY_GRACE_MS` after it has lost its permission to use the
+    /// relay. It checks the clients periodically, and after each change of the address book.
     async fn keep_watch(&self, service: &RelayService) {
         let mut changes = self.endpoint.book().changes();
         let mut ticks = tokio::time::interval(Duration::from_millis(RELAY_CHECK_INTERVAL_MS));

@@ -28,7 +28,7 @@ use iroh_relay::server::streams::RelayedStream;
 use iroh_relay::server::{Metrics, OnDisconnectGuard, RelayService};
 use tokio::sync::mpsc;
 
-/// The most frames from one peer that may be queued for the loopback relay.
+/// The maximum number of frames from one remote peer that may wait for delivery to the loopback relay. Further frames are dropped.
 const QUEUE_MAX_COUNT: usize = 256;
 
 /// Size of a datagram frame's header after the type byte: the key and the ECN byte.
@@ -62,7 +62,7 @@ impl StandIn {
         }
     }
 
-    /// Whether the loopback relay has disconnected this stand-in.
+    /// Whether the loopback relay has disconnected this in-process client, which then can no longer deliver its peer's datagrams.
     pub(super) fn has_ended(&self) -> bool {
         self.0.is_closed()
     }

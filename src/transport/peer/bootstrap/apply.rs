@@ -47,7 +47,8 @@ pub struct ApplyRequest {
     pub cluster_id: ClusterId,
     /// The machine's request for a new node ID.
     pub application: Application,
-    /// A random secret that the machine has generated, and may later use as its join ticket. See [`ApplyCall::own_secret`].
+    /// A random secret that the applying machine has generated. The machine may later use it as its join ticket. See
+    /// [`ApplyCall::own_secret`].
     pub own_secret: JoinSecret,
     /// The secret of the machine's join ticket, if it has one.
     pub ticket: Option<JoinSecret>,
@@ -79,8 +80,9 @@ pub fn ask<'a>(endpoint: &'a NodeEndpoint, node: &NodeInfo, request: Ask) -> Box
     })
 }
 
-/// Answers one request on `connection`, and closes the connection. Returns whether this node recognizes the caller's key. It
-/// does if the key is listed in the settings, is admitted, or belongs to a machine that the leader has removed automatically.
+/// Answers one request of a machine that applies for a node ID, and closes `connection`. Returns whether this node recognizes
+/// the caller's public key. It does if the key is listed in the settings, may connect to this node, or belongs to a machine that
+/// the leader has removed automatically.
 pub(crate) async fn serve(endpoint: &NodeEndpoint, handlers: &Handlers, connection: &Connection) -> bool {
     let key = public_key(&connection.remote_id());
     let limit = Duration::from_millis(WIRE_CONNECT_TIMEOUT_MS);

@@ -1,8 +1,8 @@
 //! Calls between nodes that know only each other's host names and a shared secret (ADR 0052).
 //!
-//! The caller first finds out the public key of the node at an address (`key_scan`). It then connects to that key and sends one
-//! request. Each side proves that it knows the secret by sending an HMAC of keying material exported from the TLS connection
-//! (`secret`).
+//! The caller first finds out the public key of the node at an address (`key_scan`). It then connects to the node with that key,
+//! and sends one request. Each side proves that it knows the secret by sending an HMAC, computed over bytes that are unique to
+//! the TLS connection (`secret`).
 //!
 //! # Invariants
 //!
@@ -49,13 +49,13 @@ pub(crate) struct Proved<T> {
 pub enum Request {
     /// Asks for the callee's [`Affiliation`]: whether it belongs to a cluster.
     Affiliation {
-        /// The host name that the caller dialed, if the callee is the only node at that name. This is how a node behind NAT
-        /// learns its own name.
+        /// The host name that the caller dialed, which tells a callee behind NAT its own name. It is set only if the callee is
+        /// the only node at that name.
         dialed: Option<String>,
     },
     /// Asks a member for a join ticket.
     Admit {
-        /// The caller's name.
+        /// The caller's host name.
         name: String,
         /// The keys that members have on record for the caller's host name. The caller asks to replace these keys with its own.
         replaces: Vec<PublicKey>,

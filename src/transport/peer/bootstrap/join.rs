@@ -142,8 +142,8 @@ impl JoinServer {
                     false => tracing::info!(%key, "a new node joins with a ticket, as node {node_id}"),
                     true => tracing::info!(%key, "node {node_id} was added as a learner"),
                 }
-                // The new node may connect before this node has learned that it is a member. This node then rejects the
-                // connection. Suppress the log line for that rejection, because the new node will try again.
+                // Suppress the log line for a rejected connection from the new node. That node may connect before this node has
+                // learned that it is a member. The rejection is harmless, because the new node will try again.
                 self.endpoint.rejection_log.expect_call_of(key);
             }
             Err(error) => {

@@ -1,5 +1,5 @@
-//! Bootstraps a cluster from the nodes that the configuration names. This file has the calls between the
-//! initial members, and the check whether a node that has no log yet may vote.
+//! Bootstraps a cluster from the initial members that the configuration names. This file has the calls between those members. It
+//! also decides whether a node that has no log yet may vote.
 
 use std::time::Duration;
 
@@ -32,7 +32,8 @@ impl StaticBootstrap {
         Self { dialer, founders }
     }
 
-    /// Returns this node's state in the bootstrap, such as its initial members and whether it has a log.
+    /// Returns what this node reports to the other initial members during a bootstrap, such as its list of initial members and
+    /// whether it has a log.
     pub async fn bootstrap_view(&self, raft: &RaftHandle) -> BootstrapView {
         answers::bootstrap_view(raft, &self.dialer.endpoint.metadata, self.founders.clone()).await
     }
@@ -84,7 +85,8 @@ impl StaticBootstrap {
         self.dialer.links.close_all_of(founder.info.public_key, b"the cluster was bootstrapped");
     }
 
-    /// Decides whether to agree to the bootstrap that the first initial member proposes.
+    /// Decides whether to agree to `founding`, the bootstrap that the initial member with the lowest ID has proposed over
+    /// `connection`.
     pub(crate) async fn agree_to_bootstrap(
         &self,
         connection: &Connection,

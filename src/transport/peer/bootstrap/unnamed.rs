@@ -1,5 +1,5 @@
-//! Serves the peer port while this node has no usable node ID. Only callers that know the node's host name and the cluster
-//! secret get an answer (see `by_name`). The rate limit on handshakes is the same as on a running node.
+//! Accepts connections from other nodes while this node has no usable node ID. A caller is served only if it calls this node by
+//! host name and knows the cluster secret (see `by_name`). The rate limit on handshakes is the same as on a running node.
 
 use std::net::UdpSocket;
 use std::sync::Arc;

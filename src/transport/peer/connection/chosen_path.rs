@@ -1,12 +1,13 @@
 //! Checks whether the network path that iroh has selected to a node still works. This distinguishes a slow dial from one that
 //! cannot succeed.
 //!
-//! iroh sends the first packets of a new connection only over the selected path. It selects another path only after all
+//! iroh sends the first packets of a new connection only over the selected path. It keeps that path selected until all
 //! connections to the node have closed, even if one of them works over another path.
 //!
 //! # Invariants
 //!
-//! Timeouts count checks instead of clock time. So if this process is suspended, no path is wrongly found unresponsive.
+//! A timeout is measured in periodic checks, not in clock time. So suspending this process never makes a working path count as
+//! unresponsive.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -22,8 +23,8 @@ use super::links::{Links, PeerConnection};
 /// connections are pinged.
 const CHECKS_COUNT: u32 = 6;
 
-/// The minimum timeout for a path, as a multiple of its round-trip time. It lengthens the timeout on a congested link, and
-/// equals about three QUIC probe timeouts.
+/// A path's timeout is at least this many times its round-trip time. That gives a congested link a longer timeout. Six round
+/// trips are about three QUIC probe timeouts.
 const TIMEOUT_MIN_ROUND_TRIPS: u32 = 6;
 
 /// Waits until none of `connections` has received anything over iroh's selected path for `timeout`. Pings the connections after
@@ -63,12 +64,13 @@ fn has_grown(before: &HashMap<usize, u64>, now: &HashMap<usize, u64>) -> bool {
     now.iter().any(|(id, count)| *count > before.get(id).copied().unwrap_or(0))
 }
 
-/// Whether iroh's selected path to the peer with this key may be outdated, even though iroh still counts received packets on it.
+/// Whether iroh's selected path to the peer with this key may lead to an old address, although iroh still counts received
+/// packets on that path. Returns true if a connection to the peer has timed out, or if a connection that this node dialed has
+/// left the selected path.
 ///
-/// That happens if the peer's router gets a new address. QUIC moves the connections that this node has accepted to the new
-/// address, but iroh still lists them under the old one. The connections that this node has dialed cannot move, so they time out
-/// or fall back to the relay. So this returns true if a connection has timed out, or if a dialed connection has left the
-/// selected path.
+/// Both are signs that the peer's router has a new address. QUIC moves the connections that this node has accepted to the new
+/// address, but iroh still counts their packets under the old one. The connections that this node has dialed cannot move, so
+/// they time out or fall back to the relay.
 pub(super) fn may_be_stale(links: &Links, key: PublicKey) -> bool {
     let has_left = |connection: &Connection| {
         connection.side() == Side::Client && !connection.paths().iter().any(|path| path.is_selected())

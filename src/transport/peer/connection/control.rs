@@ -22,7 +22,8 @@ use crate::wire::messages::{ALPN_ACTOR, ALPN_AGENT};
 pub enum ControlProtocol {
     /// A session of `ractor_cluster`.
     Actors,
-    /// The older protocol of calls to a node's agent. It is used with a member that has no control actor.
+    /// The older protocol, in which calls go to a node's agent. It is used with a member that runs no control actor (the actor
+    /// that handles changes to the cluster).
     Legacy,
 }
 

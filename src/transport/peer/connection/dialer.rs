@@ -53,10 +53,12 @@ pub(crate) const SLOW_CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 const _: () = assert!(DIAL_SLOW_MS < WIRE_CONNECT_TIMEOUT_MS);
 const _: () = assert!((WIRE_CONNECT_TIMEOUT_MS as u128) < SLOW_CONNECT_TIMEOUT.as_millis());
 
-/// Pause before a new dial, after the old connections to the node were closed.
+/// Pause between closing the old connections to a node and dialing that node again. It gives both sides time to see the
+/// connections close.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
 
-/// The reason with which this node refuses connections to and from members, once `aspen-node recover` has replaced its cluster.
+/// The error message with which this node refuses connections to and from the members of its cluster, once `aspen-node recover`
+/// has replaced that cluster with a new one.
 pub(crate) const STOPPED: &str =
     "the node has stopped serving, because `aspen-node recover` replaced its cluster";
 
@@ -184,8 +186,8 @@ impl Dialer {
         dialed.await.unwrap_or_else(|error| Err(LinkError::Connect(error.to_string())))
     }
 
-    /// Whether a dial's failure is explained by the removal of `target` or of this node from the cluster. A rejection counts as
-    /// this node's removal only if more than one member has rejected this node.
+    /// Whether the dial's `error` is expected, because `target` or this node was removed from the cluster. A rejection counts as
+    /// a sign of this node's removal only if more than one member has rejected this node.
     fn follows_a_removal(&self, target: NodeId, error: &LinkError) -> bool {
         self.endpoint.book.lookup(target).is_none()
             || matches!(error, LinkError::Renumbered | LinkError::Excluded(_))
@@ -202,8 +204,8 @@ impl Dialer {
         let dialed = async {
             match self.dial(target, class).await {
                 Err(LinkError::Restarted) => {
-                    // The peer has already closed the earlier connections, but it sent the close to this node's old address.
-                    // Close them here too.
+                    // The peer has already closed the earlier connections, but sent the close notification to this node's old
+                    // address, where it was lost. So close them on this side too.
                     close(&before, DIAL_AGAIN, b"this node has changed its address");
                     // Pause before dialing again, so that both sides have seen the old connections close.
                     tokio::time::sleep(RECONNECT_PAUSE).await;
@@ -231,8 +233,8 @@ impl Dialer {
         self.endpoint.book.lookup(target).map(|peer| peer.info.public_key)
     }
 
-    /// Runs `step`, one stage of a dial. Fails with `ConnectTimeout` if the dialed node seems unresponsive, which means that
-    /// `connections` receive nothing for the connect timeout. `connections` returns open connections to that node.
+    /// Runs `step`, one stage of a dial, as long as the dialed node responds. `connections` returns open connections to that
+    /// node. Fails with `ConnectTimeout` if none of them receives anything for the connect timeout.
     async fn while_responsive<T>(
         &self,
         connections: impl Fn() -> Vec<Connection>,
@@ -254,8 +256,8 @@ impl Dialer {
         if let Some(reason) = guard.reason().filter(|_| guard.stage().is_excluded()) {
             return Err(LinkError::Excluded(reason));
         }
-        // A connection has no packet statistics during its handshake, so the other connections to the node must show whether it
-        // responds.
+        // Watch the node's other connections to see whether it responds. The new connection cannot show that, because it has no
+        // packet statistics during its handshake.
         let others = || {
             let key = self.key_of(target).filter(|key| !may_be_stale(&self.links, *key));
             key.map(|key| self.links.connections_of(key)).unwrap_or_default()
@@ -286,8 +288,8 @@ impl Dialer {
             Ok(answer) => answer,
             Err(CallError::TimedOut(limit)) => return Err(LinkError::ConnectTimeout(limit)),
             Err(error) => {
-                // If the callee does not know this node's key, the handshake succeeds on this side, and the callee
-                // closes the connection right after it.
+                // Look at why the connection closed, because that may be a refusal. If the dialed node does not know this node's
+                // key, the handshake still succeeds on this side, and that node then closes the connection.
                 let closed = connection.close_reason();
                 self.links.note_end(target, closed.clone());
                 let reason = closed.as_ref().map_or_else(|| error.to_string(), ToString::to_string);
@@ -323,9 +325,9 @@ impl Dialer {
         let own = self.node_id();
         let reason = refusal.to_string();
         match *refusal {
-            // The peer has a different data directory on record for this node. But this refusal does not name the peer's
-            // cluster, so it is no evidence against this node if this node has a log. Mark the peer as unfit to take part,
-            // instead of this node.
+            // The peer claims that this node used to have a different data directory. This refusal does not name the peer's
+            // cluster, so it proves nothing against a node that has a log. Mark the peer as unfit to take part in the cluster,
+            // and not this node.
             Refusal::OtherIncarnation { node_id }
                 if node_id == own && self.hellos.storage.log.last().is_some() =>
             {
@@ -354,9 +356,9 @@ impl Dialer {
         }
     }
 
-    /// Fails if the peer runs release 0.1.0, so that no hello is sent to it. That release would misread the hello: it
-    /// would record a wrong incarnation for this node, or advise its operator to remove this node and empty its
-    /// directory.
+    /// Fails if the peer runs release 0.1.0, so that no hello message is sent to it. That release would misread the hello. It
+    /// would then record a wrong incarnation (data directory ID) for this node, or advise its operator to remove this node and
+    /// empty its directory.
     async fn ensure_compatible(&self, connection: &Connection, target: NodeId) -> Result<(), LinkError> {
         let key = public_key(&connection.remote_id());
         if !messages::uses_alias(connection) || lock(&self.links.compatible).contains(&key) {
@@ -374,8 +376,8 @@ impl Dialer {
     }
 
     /// Returns the `LinkError` for a dial that `target` refused. `is_estranged` means that `target` does not know this node, or
-    /// is in another cluster. A member that refuses in this way may have restarted without its data, and yields `Rejected`. All
-    /// other cases yield `Refused`.
+    /// is in another cluster. If that is so and `target` is a member, the error is `Rejected`, because the member may have
+    /// restarted without its data. In all other cases it is `Refused`.
     fn refused(&self, target: NodeId, reason: String, is_estranged: bool) -> LinkError {
         let is_member = self.endpoint.book.members().contains(&target);
         if is_member && is_estranged {
@@ -429,8 +431,8 @@ impl Dialer {
             .with_transport_config(quic_to_peer(&self.endpoint.timeouts, &self.endpoint.reach.relay))
     }
 
-    /// Waits until the address book has an address of the node that is not in `tried`. If that takes longer than `DIAL_SLOW_MS`,
-    /// it makes the gossip task ask the members for the node's addresses.
+    /// Waits until the address book has a new address for the node `tried`, meaning one that `tried` does not list. After
+    /// `DIAL_SLOW_MS` without one, it makes the gossip task ask the members for the node's addresses.
     async fn found_elsewhere(&self, tried: &Peer) {
         let mut changes = self.endpoint.book.changes();
         let is_elsewhere = || {
@@ -482,7 +484,7 @@ impl Dialer {
         is_admitted
     }
 
-    /// Closes the connections of nodes that are no longer admitted.
+    /// Closes all connections to the nodes with these public keys, and tells them that they were removed from the cluster.
     pub fn cut_off(&self, keys: &[PublicKey]) {
         for key in keys {
             self.links.disconnect_removed(*key);

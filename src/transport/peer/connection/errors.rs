@@ -1,8 +1,9 @@
 //! The reasons why a dial fails, and the logging of failed dials.
 //!
 //! # Invariants
-//! Each kind of failure is logged once for a node, and not for each dial, until a dial succeeds. A refusal is logged
-//! again if its reason changes.
+//!
+//! During a series of failed dials to a node, each kind of failure is logged only once. A successful dial ends the series. A
+//! refusal is logged again if its reason changes.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Mutex, MutexGuard};
@@ -17,8 +18,8 @@ use crate::network::endpoint::allowlist::UNKNOWN_KEY_REASON;
 /// was down needs up to a second to learn which nodes have joined meanwhile.
 const REJECTION_LOGGED_AFTER_MS: u64 = 5_000;
 
-/// How long a dial's `LinkError::Unfit` counts as evidence that the node it names must not take part in the cluster. Further
-/// dials renew the evidence in time, as long as the dialed node is still a peer.
+/// How long a dial's `LinkError::Unfit` stays valid as evidence that a node must not take part in the cluster. As long as the
+/// dialed node is still a peer, it is dialed again within this time, which renews the evidence.
 const UNFIT_FOR: Duration = Duration::from_secs(10);
 
 /// The TLS alert that occurs if the node that answers does not have the key that was dialed.
@@ -50,8 +51,8 @@ pub(crate) enum LinkError {
     /// old. It may be this node or the dialed one.
     #[error("{reason}")]
     Unfit { node_id: NodeId, reason: String },
-    /// This node did not dial, because the rollback guard has excluded it from its cluster. The node's findings for `aspen
-    /// doctor` give the reason.
+    /// This node did not dial, because it is excluded from its cluster. The rollback guard excludes a node whose log was rolled
+    /// back or has diverged. The node's findings for `aspen doctor` give the reason.
     #[error("this node takes no part: {0}")]
     Excluded(String),
     /// The peer runs a release whose messages this build does not support.
@@ -199,8 +200,9 @@ impl Failures {
         failure.last = error.clone();
     }
 
-    /// Clears a recorded refusal for `peer`, because a connection with it has now been accepted. An `Unfit` failure that blames
-    /// this node is kept, because the peer holds that opinion whichever side dials.
+    /// Clears the recorded refusal of a dial to `peer`, because a connection with that peer has now been accepted. One refusal
+    /// is kept: a `LinkError::Unfit` in which the peer declared this node unfit. The peer's judgement stands whichever side
+    /// dials.
     pub(crate) fn note_met(&self, peer: NodeId) {
         let mut failures = self.lock();
         let is_over = |failure: &Failure| match &failure.last {
@@ -212,7 +214,8 @@ impl Failures {
         }
     }
 
-    /// Returns why a node must not take part, if a recent dial failed because that node has lost data or its binary is too old.
+    /// Returns the reason why the node `node_id` must not take part in the cluster, if a recent dial has revealed one. The
+    /// reason is that the node has lost data, or that its binary is too old.
     pub(crate) fn unfit_because(&self, node_id: NodeId) -> Option<String> {
         self.lock().values().find_map(|failure| match &failure.last {
             LinkError::Unfit { node_id: unfit, reason }

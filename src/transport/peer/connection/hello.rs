@@ -24,9 +24,9 @@ use crate::ticket::node::public_key;
 use crate::wire::frame::{StreamError, WIRE_MESSAGE_MAX_BYTES};
 use crate::wire::messages::{Hello, HelloMessage, HelloProtocol, Refusal, Welcome};
 
-/// How long a node waits when it asks the other nodes about their logs and about runs of `aspen-node recover`. It allows for a
-/// lost packet or a handshake with a relay. A starting node asks before it votes, so a member that is down delays the first
-/// election by this much.
+/// How long a node waits for answers when it asks the other nodes about their logs and about runs of `aspen-node recover`. The
+/// time allows for a lost packet or a handshake with a relay. A starting node waits for these answers before it votes, so a
+/// member that is down delays the first election by this much.
 pub(crate) const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Builds the hello messages by which this node introduces itself on a new connection, and checks the hellos of other nodes.
@@ -60,8 +60,9 @@ impl Hellos {
         assert!(self.guard.set(guard).is_ok(), "Raft starts once");
     }
 
-    /// Builds the `Caller` that the rollback guard needs about the node with this key: its admitted node ID, if any, and whether
-    /// it is connected. `began` must be a time before that node created the message that the guard will check.
+    /// Describes the node with this key for the rollback guard, which checks that node's messages. The result has the node's ID
+    /// if its key is admitted, and says whether it is connected. `began` must be a time before the node created the message to
+    /// be checked.
     pub(super) fn caller(&self, key: PublicKey, began: Instant) -> Caller {
         let admitted = self.endpoint.book.admitted(&key);
         let is_connected = !self.links.connections_of(key).is_empty();
@@ -120,8 +121,8 @@ impl Hellos {
         Ok(Welcome { node_id, cluster_id, info: self.endpoint.own_peer().info, process, boots, testimony })
     }
 
-    /// Converts the rollback guard's reason for refusing the node `other` into a `Refusal` to send. It uses only variants that
-    /// the release of `other` can decode.
+    /// Converts `reason`, the rollback guard's reason for refusing the node `other`, into the `Refusal` to send to that node.
+    /// Only variants that the node's release can decode are used.
     fn refusal(&self, reason: Reason, other: &Introduction) -> Refusal {
         let own = self.endpoint.node_id();
         let node_id = other.node_id;
@@ -134,8 +135,8 @@ impl Hellos {
             Reason::OtherCluster { own, theirs } => Refusal::OtherCluster { own, theirs },
             Reason::OtherId(None) => Refusal::Unknown,
             Reason::OtherId(Some(known)) => {
-                // Ask the members for their membership. The caller may have joined again under a new ID, in a log entry that
-                // this node lacks.
+                // Ask the members for the current member list. The other node may have rejoined under a new ID, in a log entry
+                // that this node lacks.
                 self.endpoint.book.have_members_asked();
                 Refusal::NotYou { known, claimed: node_id }
             }
@@ -165,7 +166,8 @@ impl Hellos {
         }
     }
 
-    /// Closes all connections to the peer with this key if `boot` shows that the peer has restarted. Returns whether any were open.
+    /// Closes all connections to the peer with this key if the peer has restarted. A restart shows as a new `boot` number, which
+    /// identifies the peer's process. Returns whether any connections were closed.
     ///
     /// iroh sends to a peer over one selected path until the last connection to the peer is closed. Connections to the exited
     /// process would keep its old address selected, and requests sent on them would be lost.

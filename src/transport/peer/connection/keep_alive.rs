@@ -1,4 +1,4 @@
-//! Sends keep-alives once for each direct path to a peer, instead of on each connection to it.
+//! Sends one keep-alive for each direct path to a peer, instead of one for each connection to that peer.
 //!
 //! Without a relay, all connections to a peer share one pair of addresses, so a packet on one connection shows that the path
 //! works for all. QUIC's own pings are therefore made rare (`endpoint/quic.rs`). This module's task pings instead, and closes
@@ -7,9 +7,10 @@
 //! # Invariants
 //!
 //! - A ping is an empty datagram, which only QUIC acknowledges. It never counts as contact for Raft.
-//! - In three cases, packets on other connections do not count, and a connection must answer a ping itself: its path was
-//!   unresponsive, its own packets go unanswered, or a connection to that peer has opened, closed or moved.
-//! - Timeouts count checks instead of clock time, so suspending this process closes no connection.
+//! - A connection normally counts as working if any connection on its path receives packets. It must answer a ping itself in
+//!   three cases. Its path was unresponsive; its own packets go unanswered; or a connection to that peer has opened, closed or
+//!   changed its path.
+//! - A timeout is measured in periodic checks, not in clock time, so suspending this process closes no connection.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -30,7 +31,8 @@ const UNRESPONSIVE_AFTER_CHECKS: u32 = 2;
 /// flight. If it sends more, it must answer a ping to show that it works.
 const UNANSWERED_MAX_COUNT: u64 = 2;
 
-/// Pings the connections that cannot use a relay, and closes those that stay unresponsive. It never ends.
+/// Runs the keep-alive task for the connections to nodes that cannot be reached through a relay. It pings those connections when
+/// they are quiet, and closes those that stay unresponsive. The future never completes.
 pub(crate) async fn run(dialer: Dialer) {
     let Dialer { endpoint, links, .. } = &dialer;
     // This check interval is longer than Raft's default heartbeat interval. Two checks still fit within one keep-alive interval.
@@ -60,8 +62,8 @@ pub(crate) async fn run(dialer: Dialer) {
     }
 }
 
-/// Whether the keep-alive task pings and times out the connections to the peer with this key. It does so only if the peer is a
-/// node, and either side has no relay.
+/// Whether the keep-alive task pings and times out the connections to the peer with this key. That requires the peer to be a
+/// node and not a client. In addition, this node or the peer must have no relay.
 ///
 /// With a relay, each path needs QUIC's own timeouts, because iroh keeps a dead path selected while any connection still has
 /// that path. Connections of clients also keep QUIC's timeouts, which give a client time to switch networks.

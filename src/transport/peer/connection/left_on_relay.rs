@@ -1,10 +1,9 @@
-//! Moves relayed connections to a direct path in the cases in which iroh fails to do so. There are two such cases.
+//! Moves relayed connections to a direct path if iroh fails to do so. That happens in two cases:
 //!
-//! When iroh finds a direct path to a node, it opens that path on every connection to the node. If this fails on one connection,
-//! iroh tries again only when a new connection is added.
-//!
-//! When a node's router gets a new address, iroh still selects the old address (`chosen_path.rs`). The connections that this
-//! node has dialed then stay on the relay.
+//! - When iroh finds a direct path to a node, it opens that path on every connection to the node. If this fails on one
+//!   connection, iroh tries again only when a new connection is added.
+//! - When a node's router gets a new address, iroh still selects the old address (`chosen_path.rs`). The connections that this
+//!   node has dialed then stay on the relay.
 
 use std::time::{Duration, Instant};
 

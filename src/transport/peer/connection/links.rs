@@ -36,7 +36,8 @@ pub(crate) enum ConnectionClass {
     Snapshot,
     /// The control plane's `ractor_cluster` session between two nodes.
     Actor,
-    /// Control plane calls over the older agent protocol, to a member that has no control actor.
+    /// Carries management calls over the older protocol, in which they go to a node's agent. It is used with a member that runs
+    /// no control actor (the actor that handles changes to the cluster).
     Agent,
 }
 
@@ -73,7 +74,8 @@ pub(crate) struct Links {
     rejected_by: Mutex<HashMap<NodeId, (Instant, Instant)>>,
     /// The keys of nodes whose connections have timed out. A key is removed once there is a new connection with its node.
     pub(super) timed_out: Mutex<BTreeSet<PublicKey>>,
-    /// The boot number in each node's last hello, which identifies its process.
+    /// The boot number from each node's last hello message. A node picks this random number at each start, so a different number
+    /// shows that it has restarted.
     boots: Mutex<HashMap<PublicKey, u64>>,
     /// For each peer, the addresses of this node that were last sent to that peer.
     announced: Mutex<HashMap<PublicKey, NodeInfo>>,
@@ -97,7 +99,8 @@ impl Links {
         handles.push(connection.weak_handle());
     }
 
-    /// Records a rejection if the peer closed a connection because this node was removed or is unknown to it.
+    /// Records that `peer` rejects this node, if the `reason` for a connection's end says so. It does if the peer closed the
+    /// connection because this node was removed, or because it does not know this node's key.
     pub(crate) fn note_end(&self, peer: NodeId, reason: Option<ConnectionError>) {
         let Some(ConnectionError::ApplicationClosed(close)) = reason else { return };
         let is_refusal = close.error_code == VarInt::from_u32(REFUSED);
@@ -144,7 +147,8 @@ impl Links {
         lock(&self.announced).get(&key) == Some(own)
     }
 
-    /// The nodes that may have open connections.
+    /// Returns the public keys of the peers that may have open connections. A peer whose connections have all closed may still
+    /// be included.
     pub(super) fn peers(&self) -> Vec<PublicKey> {
         lock(&self.open).keys().copied().collect()
     }
@@ -215,8 +219,9 @@ pub struct PeerConnection {
 }
 
 impl PeerConnection {
-    /// Builds the description of `connection`. If `relay` is given, it is shown as the path of a relayed connection. That is
-    /// needed with the relay multiplexer, because iroh then sees only a loopback relay and not the real one.
+    /// Builds the description of `connection`. If `relay` is given, it is shown as the path of a relayed connection. The caller
+    /// passes it if this node sends through the relay multiplexer (`RelayMux`). iroh then sees only the multiplexer's relay on
+    /// loopback, and not the real relay.
     pub(super) fn of(connection: &Connection, relay: Option<&RelayUrl>) -> Self {
         let paths = connection.paths();
         // iroh selects one path for all connections to a node. A connection on which that path is not open yet uses

@@ -19,8 +19,9 @@ use crate::wire::messages::ALPN_RAFT;
 /// Pause between two samples of a connection, well below the usual scrape intervals.
 const SAMPLE_INTERVAL_MS: u64 = 2_000;
 
-/// Returns the counter behind etcd's metric of send failures to `peer`. Aspen counts only failed dials in it, not requests that
-/// are answered late. The reason is that etcd's alert reports a member as down after just one failure a minute.
+/// Returns the counter behind etcd's metric of send failures to `peer`. Aspen counts only failed dials in it, and not requests
+/// that are answered late. Counting those would raise false alarms, because etcd's alert reports a member as down after just one
+/// failure a minute.
 pub(super) fn send_failures(peer: NodeId) -> Counter {
     counter!("etcd_network_peer_sent_failures_total", "To" => label(peer))
 }

@@ -151,8 +151,8 @@ impl RateLimit {
             return Entry::Unproven;
         }
         let slot = self.handshakes.take(source).or_else(|| {
-            // With all regular slots taken, the check above has already required a validated address. So a spoofed address
-            // cannot take a reserved slot.
+            // Fall back to a slot that is reserved for known nodes. A spoofed address cannot take one: when the regular slots
+            // are full, the check above lets only validated addresses through.
             if is_known() { self.of_known.take(source) } else { None }
         });
         slot.map_or(Entry::Full, Entry::Granted)
@@ -190,7 +190,7 @@ impl RateLimit {
         }
     }
 
-    /// Counts a refusal. If a log line is due, it returns the number of refusals since the last line.
+    /// Counts a connection that the rate limit has refused. If a log line is due, returns the number of refusals since the last line.
     pub(crate) fn note_refusal(&self, now: Instant) -> Option<u64> {
         self.lock().log_throttle.note(now)
     }

@@ -15,8 +15,8 @@ pub(crate) async fn stalled(connection: &Connection, timeout: Duration) {
         let stats = connection.stats();
         stats.udp_tx.bytes + stats.udp_rx.bytes
     };
-    // Most callers stop waiting within the first quarter of the timeout, so this sleep saves reading the statistics. It also
-    // keeps a burst of data at the start from counting as progress.
+    // Wait a quarter of the timeout before the first measurement. Most callers drop this future by then, so the statistics need
+    // not be read at all. The wait also keeps an initial burst of data from counting as progress.
     tokio::time::sleep(timeout / 4).await;
     loop {
         let before = moved();

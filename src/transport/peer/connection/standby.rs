@@ -28,8 +28,7 @@ pub fn keep_open(raft: RaftHandle, dialer: Dialer) -> BoxFuture<'static, ()> {
             if !voters.contains(&own) {
                 continue;
             }
-            // Only voters that already have a connection are dialed. Other tasks dial an unreachable voter, and report
-            // it.
+            // Dial only the voters to which some connection is already open. Other tasks dial an unreachable voter, and report it.
             let peers = voters
                 .into_iter()
                 .filter(|voter| *voter != own)

@@ -1,8 +1,8 @@
 //! Replaces connections that are running out of QUIC path IDs.
 //!
 //! Each time that a direct path fails, iroh opens a path that the peer never sees. noq, iroh's QUIC library, never frees the ID
-//! of such a path. A connection without free IDs stays on the relay, and cannot do NAT hole punching for the other connections
-//! to the peer.
+//! of such a path, so each failure leaks IDs. A connection without free IDs stays on the relay. It also cannot do NAT hole
+//! punching for the other connections to the peer.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -46,8 +46,8 @@ impl Draining {
             return Ok(());
         }
         let mut drain_ms = limits::REQUEST_TIMEOUT_MS;
-        // Only these two classes are replaced here. Connections of other classes are dialed again by their owners, once
-        // the old one is closed.
+        // Dial a replacement only for the classes `Control` and `Data`. A connection of any other class is dialed again by the
+        // task that uses it, once the old one is closed.
         for class in [ConnectionClass::Control, ConnectionClass::Data] {
             let slot = dialer.links.slot(peer, class);
             let is_here = slot.lock().await.as_ref().is_some_and(|used| used.stable_id() == old.stable_id());
@@ -74,8 +74,8 @@ impl Draining {
 }
 
 fn is_worn_out(connection: &Connection) -> bool {
-    // The peer confirms the end of each path that it has seen. So each `PATH_ABANDON` frame that was sent and not answered
-    // stands for a lost path ID.
+    // Count the leaked path IDs. The peer answers a `PATH_ABANDON` frame for each path that it has seen, so each unanswered
+    // frame stands for one leaked ID.
     let stats = connection.stats();
     let lost_count = stats.frame_tx.path_abandon.saturating_sub(stats.frame_rx.path_abandon);
     connection.side() == Side::Client

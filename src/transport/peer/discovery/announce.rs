@@ -71,8 +71,8 @@ impl Announcer {
                         }))
                     });
                 }
-                // For a node that becomes known from now on, pause before sending it the first announcement. This node learns of
-                // a joining node a moment before that node learns of this one.
+                // From now on, pause before the first announcement to each newly known node. This node learns of a joining node
+                // a moment before that node learns of this one, so an immediate announcement would come too early.
                 pause = Duration::from_millis(HELLO_RETRY_INTERVAL_MS);
                 tokio::select! {
                     _ = changes.changed() => {}
@@ -107,9 +107,11 @@ impl Announcer {
             }
             match self.dialer.say_hello(&peer).await {
                 // Ask the members for everyone's current addresses, because other nodes may have moved while this node was out
-                // of contact. If two nodes have both moved, this is how the second one to announce itself finds the first.
+                // of contact. If two nodes have both moved, the one that announces itself later learns the other's new address
+                // in this way.
                 Ok(()) => self.dialer.endpoint.book.have_members_asked(),
-                // A peer that refuses the hello is not dialed repeatedly. It sends a hello itself once it knows this node.
+                // The peer has refused the hello, so dial it again only after this node's or the peer's addresses have changed.
+                // The peer sends a hello itself once it knows this node.
                 Err(error) if error.is_refusal() => {
                     tracing::debug!(peer = %node_id, "could not announce this node's addresses to node {node_id}: {error}");
                     tokio::select! {

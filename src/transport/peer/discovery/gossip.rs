@@ -1,16 +1,17 @@
-//! Gossip: asks the known members which other nodes belong to the cluster, and at which addresses.
+//! Gossip: asks the known members which other nodes belong to the cluster, and at which addresses. It covers three cases.
 //!
-//! A node that was down does not know which nodes joined meanwhile. Normally it learns that from the log. But if one of the new
-//! nodes is now the leader, this node would reject it as unknown, and never get the log. So this node asks the known members
-//! whenever an unknown node calls or must be dialed. It uses their answers until its own log has a membership that is at least
-//! as new. An answer can only admit nodes: a member that is missing from it stays admitted.
+//! First, a node that was down does not know which nodes joined meanwhile. Normally it learns that from the log. But if one of
+//! the new nodes is now the leader, this node would reject it as unknown, and never get the log. So this node asks the known
+//! members whenever an unknown node calls or must be dialed. It uses their answers until its own log has a membership that is at
+//! least as new. An answer can only admit nodes: a member that is missing from it stays admitted.
 //!
-//! The members are also asked if a node does not answer at its known addresses. If two nodes have both changed addresses,
+//! Second, the members are asked if a node does not answer at its known addresses. If two nodes have both changed addresses,
 //! neither can reach the other, but each has announced itself to the remaining nodes. The addresses in an answer are only hints,
 //! because the handshake proves which node is there.
 //!
-//! A new node knows only the member whose ticket it was given. It cannot ask that member, which does not admit it yet. So if a
-//! new node rejects the leader as unknown, the leader asks the other members to send the membership to the new node.
+//! Third, a new node knows only the member whose ticket it was given, so it may reject the leader as unknown. The new node
+//! cannot ask that member for the membership, because the member does not admit it yet. So the leader asks the other members to
+//! send the membership to the new node.
 //!
 //! # Invariants
 //!
@@ -103,7 +104,8 @@ impl Gossip {
     }
 
     /// Asks the other members to send the membership to `newcomer`, a new node that has rejected this node as unknown. Returns
-    /// whether any of them succeeded. All are asked, because the new node accepts only a member whose ticket it was given.
+    /// whether any of them succeeded. All members are asked, because the new node accepts connections only from the member whose
+    /// ticket it was given.
     pub(crate) async fn ask_members_to_gossip(&self, newcomer: &Peer) -> bool {
         let others =
             self.dialer.endpoint.book.members().into_iter().filter(|node_id| *node_id != newcomer.node_id);
@@ -117,9 +119,9 @@ impl Gossip {
         sent.collect::<FuturesUnordered<_>>().any(async |sent| sent).await
     }
 
-    /// Sends `members` to a new node on a temporary connection, and returns whether that succeeded. It succeeds only if the new
-    /// node already admits this node. The connection is closed afterwards, because this node does not admit the new node before
-    /// it is a member.
+    /// Sends `members` to `newcomer`, a node that is about to be added, and returns whether that succeeded. It succeeds only if
+    /// the new node accepts connections from this node. The connection is closed afterwards, because the new node is not a
+    /// member yet, and so may not stay connected.
     pub(crate) async fn gossip_to(&self, newcomer: &Peer, members: Members) -> bool {
         let limit = self.dialer.endpoint.timeouts.connect;
         let sent = tokio::time::timeout(limit, async {

@@ -1,14 +1,14 @@
-//! NAT traversal without an outside service: this node tells each member from which address that member's packets arrive. The
-//! member then announces that address as its own.
+//! NAT traversal without an outside service. This node reports to each member the address from which that member's packets
+//! arrive. The member then announces that address as its own.
 //!
-//! A report is sent once for each such address, and again after the member restarts. So the member keeps announcing an address
-//! for as long as any other member uses it. A report is repeated while the member does not announce the address.
+//! Each address is reported once, and again after the member restarts. So the member keeps announcing an address for as long as
+//! any other member uses it. If the member does not announce a reported address, the report is repeated.
 //!
 //! # Invariants
 //!
 //! - An address is reported only if datagrams keep arriving from it, because iroh keeps a path for a while after the peer has left it.
-//! - A node behind NAT keeps dialing unreachable members. Otherwise its router would drop the packets of a member that returns
-//!   while no relay is up.
+//! - A node behind NAT keeps dialing unreachable members, so that its router lets their packets in. Otherwise a member that
+//!   comes back while no relay is up could not reach the node.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -39,7 +39,8 @@ const REFUSED_PAUSE_MS: u64 = 30_000;
 /// The last report that told a member from which address its packets arrive.
 struct Sent {
     addr: SocketAddr,
-    /// The boot number of the member's process. After a restart, the member needs the report again.
+    /// The boot number of the member's process when the report was sent. A different number means that the member has restarted,
+    /// and needs the report again.
     boot: Option<u64>,
     at: Instant,
 }

@@ -32,7 +32,7 @@ impl KnownPeers {
     /// member whose ticket it was given, and so reject this node. In that case, this asks the other members to introduce this
     /// node, and dials again.
     async fn meet(&self, peer: &Peer) -> Result<(), LinkError> {
-        // Forget an earlier refusal, so that it is not returned in place of a new dial.
+        // Clear any recorded refusal by `peer`. Otherwise the dialer might return that old error without dialing.
         self.dialer.links.note_admitted_by(peer.node_id);
         let error = match self.dialer.connection(peer.node_id, ConnectionClass::Control).await {
             Ok(connection) => {

@@ -26,11 +26,12 @@ use crate::ticket::node::{endpoint_addr, endpoint_id, public_key};
 use crate::wire::frame::{read_first_within, write_message};
 use crate::wire::messages::{ALPN_VOUCHER, AskVouchers, RaftRpcProtocol, connect};
 
-/// Pause between two checks for a missing voucher, or for a member that rejects this node.
+/// Pause between two checks whether this node lacks a member's voucher (signed member list). It is also the pause between two
+/// checks whether a member rejects this node.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// An additional pause after this node has sent its vouchers to the members that reject it. A removed node keeps sending them
-/// for as long as it runs.
+/// An additional pause after this node has sent its vouchers (signed member lists) to the members that reject it. The pause
+/// throttles a removed node, which keeps sending its vouchers for as long as it runs.
 const SHOW_PAUSE: Duration = Duration::from_secs(2);
 
 /// After each membership change, gets a voucher (a signed member list) from each member and stores it. Runs until the future is

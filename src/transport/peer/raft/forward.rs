@@ -54,9 +54,9 @@ impl Traffic {
         }
     }
 
-    /// The most requests that may be queued for a stream of this class. The `Bulk` queue holds only one, because each such
-    /// request may have megabytes. Further requests wait in their callers' tasks, where they count toward the node's memory
-    /// limit.
+    /// The most requests that may be queued for a stream of this class. The `Bulk` queue holds only one, because each bulk
+    /// request may be megabytes in size. Further requests wait in their callers' tasks, where they count toward the node's
+    /// memory limit.
     fn queued_max_count(self) -> usize {
         match self {
             Self::Urgent | Self::Small => FORWARD_BATCH_MAX_COUNT,
@@ -100,9 +100,9 @@ impl Forwarder for Forwarding {
     }
 }
 
-/// The open forwarding streams, by target node and traffic class. Each is stored with the value of `Links::replacements` at the
-/// time that it was opened. Once that count has risen, the stream's connection may have been replaced, so the stream takes no
-/// new requests.
+/// The open forwarding streams, by target node and traffic class. Each stream is stored with the value that
+/// `Links::replacements`, the count of replaced connections, had when the stream was opened. Once that count has risen, the
+/// stream's connection may have been replaced, so the stream takes no new requests.
 #[derive(Default)]
 struct LeaderStreams(Mutex<HashMap<StreamKey, (LeaderStream, u64)>>);
 

@@ -46,7 +46,8 @@ use crate::wire::raft::{AppendReply, append_result};
 const IDLE: Duration = Duration::from_millis(limits::STREAM_IDLE_MS);
 
 /// How many times per timeout a stream of appends checks whether it is idle or stalled. The timeout is the shorter of the idle
-/// and stall timeouts. The stream polls, because notifying it of each request would cost one more task wakeup per write.
+/// and stall timeouts. The check is periodic, because notifying the checking task of each request would cost one more task
+/// wakeup per write.
 const CHECKS_PER_TIMEOUT: u32 = 4;
 
 /// Creates Raft's client for each other node.
@@ -81,7 +82,8 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 pub struct PeerClient {
     dialer: Dialer,
     target: NodeId,
-    /// The stream of heartbeats. It is present only in a client that sends nothing but heartbeats.
+    /// The stream that carries heartbeats to `target`. It is `Some` only in the client that openraft uses for heartbeats, which
+    /// sends nothing else.
     heartbeats: Option<HeartbeatStream>,
 }
 
@@ -243,8 +245,8 @@ impl NetStreamAppend<TypeConfig> for PeerClient {
     {
         async move {
             if self.heartbeats.is_some() {
-                // Wait at least as long as for any other call. openraft does not time out a heartbeat itself, and still accepts
-                // an answer that comes late.
+                // Use at least the usual RPC timeout, even if openraft asks for a shorter one. openraft does not time out a
+                // heartbeat itself, and still accepts an answer that comes late.
                 let timeout = option.hard_ttl().max(self.dialer.endpoint.timeouts.rpc);
                 return Ok(self.beats(input, timeout).boxed());
             }
@@ -258,9 +260,9 @@ impl NetStreamAppend<TypeConfig> for PeerClient {
                 let result = pipe.next().await?;
                 // A refusal or an error ends the stream.
                 let goes_on = matches!(result, Ok(Ok(_)));
-                // If a connection was replaced, end this stream once all its requests are answered, so that Raft's next stream
-                // uses the new connection. The stream would not end by itself, because the old connection stays open for
-                // forwarded requests.
+                // If one of this node's connections was replaced, end this stream once all its requests are answered. Raft's
+                // next stream then uses the new connection. This stream would not end by itself, because the old connection
+                // stays open for forwarded requests.
                 let moves = replacements.load(Ordering::Acquire) > opened_at
                     && pipe.sent.load(Ordering::Acquire) == pipe.received;
                 Some((result, (goes_on && !moves).then_some(pipe)))

@@ -92,8 +92,8 @@ pub(crate) async fn send(
             dialer.connection(target, ConnectionClass::Snapshot).await.map_err(|error| error.to_string())?;
         let transfer = Transfer { dialer, connection, target, vote, snapshot };
         let sent = transfer.run().await;
-        // Verify the local snapshot file only if the failure suggests that the file is corrupt. It need not be read again
-        // otherwise, because the receiver verifies each chunk.
+        // Verify the local snapshot file only if the failure suggests that the file is corrupt. In all other cases, reading the
+        // file again is unnecessary, because the receiver verifies each chunk.
         if sent.as_ref().is_err_and(|reason| blames_file(reason))
             && transfer.reader().is_current_snapshot(&transfer.snapshot.snapshot)
         {
@@ -124,7 +124,11 @@ struct Transfer<'d> {
 }
 
 impl Transfer<'_> {
-    /// Sends the snapshot with the newest protocol that the receiver accepts.
+    /// Sends the snapshot with the newest protocol that the receiver accepts. It tries these in order:
+    ///
+    /// - If the snapshot is still being written, offer to send it as it grows.
+    /// - Offer the finished snapshot, so that the receiver can resume an earlier transfer.
+    /// - Send the whole snapshot without an offer.
     async fn run(&self) -> SnapshotReply {
         let data = &self.snapshot.snapshot;
         if !data.is_complete() {

@@ -174,8 +174,7 @@ async fn vote_request(
     raft: &RaftHandle,
     request: wire::raft::VoteRequest,
 ) -> Result<VoteRequest<TypeConfig>, String> {
-    // The vote is read from Raft's state, because its metrics would not show a vote that is still being
-    // written.
+    // Read this node's current vote from Raft's state. Raft's metrics would not show a vote that is still being written to disk.
     let own = raft.with_raft_state(|state| *state.vote_ref()).await;
     Ok(request.for_voter(own.map_err(|error| error.to_string())?))
 }
@@ -200,8 +199,11 @@ struct Appends {
 }
 
 impl Appends {
-    /// Reads the next append request, and checks that this node may accept it. Returns `None` to end the stream: if it closes,
-    /// fails or stalls, if the rollback guard refuses the request, or if the disk is full.
+    /// Reads the next append request, and checks that this node may accept it. Returns `None`, which ends the stream, in these cases:
+    ///
+    /// - The stream closes, fails or stalls.
+    /// - The rollback guard refuses the request.
+    /// - The request has entries, and the disk has no space for them.
     async fn next(&mut self) -> Option<AppendEntriesRequest<TypeConfig>> {
         let Handlers { disk, consensus, reader, .. } = &self.handlers;
         // Give up if nothing arrives for `STREAM_ABANDONED_MS`. The leader ends an idle stream sooner than that, so it must have

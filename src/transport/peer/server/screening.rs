@@ -1,9 +1,14 @@
-//! Screening: limits the memory that iroh spends on the keys of unknown callers.
+//! Screening: limits the memory that iroh spends on the public keys of unknown callers.
 //!
 //! For each handshake that iroh completes, it keeps about 200 bytes for the caller's key until the process exits. So after
 //! `UNSCREENED_MAX_COUNT` unknown callers, this node passes a connection to iroh only if the caller's key is known. Any other
-//! caller is disconnected. It may first present a ticket, the cluster secret, or vouchers (member lists that members have
-//! signed). If that proof is valid, its key passes the screening at its next attempt.
+//! caller is disconnected, but may first present one of these proofs:
+//!
+//! - A ticket.
+//! - The cluster secret.
+//! - Vouchers, which are member lists that members have signed.
+//!
+//! If the proof is valid, the caller's key passes the screening at its next attempt.
 //!
 //! # Invariants
 //!
@@ -30,16 +35,17 @@ use crate::wire::frame::read_first_within;
 use crate::wire::messages::REFUSED;
 use crate::wire::protocols::{Proof, Protocol};
 
-/// The number of connections from unknown keys that iroh may complete before this node starts to screen such callers out. iroh
-/// keeps 4 MB for that many keys. A flood at the rate limit needs 17 minutes to reach this number.
+/// How many connections from unknown public keys iroh may complete. After that, this node screens callers: it rejects unknown
+/// keys before iroh stores them. iroh keeps 4 MB for this many keys. A flood at the rate limit needs 17 minutes to reach this
+/// number.
 pub(crate) const UNSCREENED_MAX_COUNT: u64 = 20_000;
 
 /// The most keys that screening remembers as having presented a valid ticket or secret, so that they pass at their next attempt.
 /// The oldest key is forgotten first.
 const SCREENED_KEYS_MAX_COUNT: usize = 1_024;
 
-/// Pause between two checks whether a caller has presented its key in the handshake. Polling is needed, because iroh reports
-/// that event only after screening has handed the connection over to it.
+/// Pause between two checks whether a caller has presented its public key in the handshake. Polling is needed, because iroh
+/// reports the key only once it has taken over the connection, and screening must decide before that.
 const KEY_POLL_INTERVAL_MS: u64 = 5;
 
 /// Once `UNSCREENED_MAX_COUNT` unknown callers have connected, rejects further unknown keys before iroh completes their
@@ -59,9 +65,9 @@ impl Screening {
         self.endpoint.unknown_count.load(Ordering::Relaxed) >= UNSCREENED_MAX_COUNT
     }
 
-    /// Returns whether an incoming connection passes the screening, so that iroh may complete its handshake. Otherwise closes
-    /// the connection. An unknown caller that presents a valid proof is closed too, but passes at its next attempt. Call this
-    /// with a timeout.
+    /// Screens an incoming connection by the caller's public key. Returns true if iroh may complete the handshake. Otherwise
+    /// closes the connection. An unknown caller that presents a valid proof, such as a ticket, is disconnected too, but passes
+    /// at its next attempt. Call this with a timeout.
     pub(super) async fn passes(
         &self,
         connection: &IncomingZeroRttConnection,

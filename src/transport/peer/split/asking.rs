@@ -42,12 +42,14 @@ use crate::wire::messages::{ALPN_RECOVERY, connect};
 /// other nodes' rate limit for unknown callers.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Replaces `ROUND_INTERVAL` on a node that is waiting to join its cluster. The members rate-limit such a node as an unknown
-/// caller. Its rounds must leave enough of that limit for it to apply for a node ID.
+/// The shortest time between two rounds of asking about recoveries, on a node that is still waiting to join its cluster. It is
+/// longer than `ROUND_INTERVAL`, because the members rate-limit such a node as an unknown caller. The rounds must leave enough
+/// of that limit for the node to apply for a node ID.
 const OUTSIDE_ROUND_INTERVAL: Duration = Duration::from_secs(4);
 
-/// Pause before an unreachable member is dialed again during the first round after startup, when the network may still be coming
-/// up. Later rounds dial only once, because each dial costs a handshake if another node has taken the member's address.
+/// Pause before an unreachable member is dialed again. Only the first round of queries after startup retries, because the
+/// network may still be coming up. Later rounds dial only once, because each dial costs a handshake if another node has taken
+/// the member's address.
 const REDIAL_PAUSE: Duration = Duration::from_millis(400);
 
 impl SplitWatch {
@@ -120,9 +122,9 @@ impl SplitWatch {
         }
     }
 
-    /// Exchanges statements with one machine that is listed in the settings but is not in `members`. `number` is its index among
-    /// such machines. During the first round after startup, this retries until the machine is reached. That round must not end
-    /// early just because DNS fails during boot.
+    /// Exchanges statements (reports of recoveries and rollbacks) with one machine that is listed in the settings but is not in
+    /// `members`. `number` is its index among such machines. In the first round of queries after startup, this retries until the
+    /// machine is reached. Otherwise a DNS failure during boot would end that round early.
     async fn ask_listed(&self, members: &BTreeMap<PublicKey, NodeId>, number: usize) {
         while let Some(search) = (self.inputs.listed)(members).into_iter().nth(number) {
             let is_reached = match search.await {
@@ -138,8 +140,9 @@ impl SplitWatch {
         }
     }
 
-    /// Exchanges statements with `callee`, and passes its report on its log to the rollback guard. Returns whether the answer
-    /// had such a report, or `None` if the node was not reached.
+    /// Exchanges statements (reports of recoveries and rollbacks) with the node `callee`. If the answer describes the callee's
+    /// log, passes that description to the rollback guard. Returns whether the answer had such a description, or `None` if the
+    /// node was not reached.
     async fn ask(&self, callee: NodeInfo) -> Option<bool> {
         let dialer = &self.inputs.dialer;
         let key = callee.public_key;
@@ -156,9 +159,9 @@ impl SplitWatch {
         Some(true)
     }
 
-    /// Repeatedly sends this node's statement to the members that `aspen-node recover` on this node has removed, so that they
-    /// learn of the recovery. It dials from a new endpoint with a temporary key, which it stores in `temporary`. It uses no
-    /// relay, because a member that can reach a relay can call this node itself.
+    /// Notifies the former members that a run of `aspen-node recover` on this node has removed. It sends them this node's
+    /// statement about the recovery repeatedly. It dials from a new endpoint with a temporary key pair, and stores that endpoint
+    /// in `temporary`. The endpoint uses no relay, because a member that can reach a relay can call this node itself.
     pub(super) async fn call_lost(&self, temporary: &mut Option<Endpoint>) {
         let lost = || -> Vec<NodeInfo> {
             self.lock()
@@ -214,8 +217,9 @@ impl SplitWatch {
         answer
     }
 
-    /// Reads a caller's statement, and answers with this node's. Returns true if the caller was answered, which requires a
-    /// current member, a past member, or a machine that is listed in the settings.
+    /// Reads a caller's statement (its report of recoveries and rollbacks), and answers with this node's statement. Returns
+    /// whether the caller was answered. Only a current member, a past member, or a machine that is listed in the settings gets
+    /// an answer.
     ///
     /// `began` must be a time before the handshake, because the caller may create its statement before the handshake ends on
     /// this side.
@@ -235,7 +239,9 @@ impl SplitWatch {
         is_known
     }
 
-    /// Returns this node's response to a caller's statement, or `None` for an unknown caller, which gets no answer.
+    /// Returns this node's response to the `statement` of the caller `author`. If the caller is a member or is listed in the
+    /// settings, the rollback guard examines the caller's description of its log, and supplies the response. Other known callers
+    /// get an empty response. Returns `None` for an unknown caller, which gets no answer.
     async fn respond(&self, author: PublicKey, began: Instant, statement: &Statement) -> Option<Response> {
         let dialer = &self.inputs.dialer;
         let book = self.inputs.dialer.book();

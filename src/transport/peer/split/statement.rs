@@ -11,12 +11,12 @@ use crate::ticket::node::{endpoint_id, public_key};
 use crate::wire::messages::or_empty;
 pub(crate) use crate::wire::protocols::STATEMENT_MAX_BYTES;
 
-/// The most boot numbers that a `Statement` carries. Each boot number identifies one recent start of the sender. A hello
-/// message, in contrast, carries all that the sender knows.
+/// The most boot numbers that a `Statement` carries. Each boot number identifies one recent start of the sender. This limit does
+/// not apply to a hello message, which carries all the boot numbers that the sender remembers.
 const BOOTS_MAX_COUNT: usize = 64;
 
-/// A context string that is signed with each statement, so that its signature cannot be mistaken for any other by the same key.
-/// Must stay stable.
+/// A fixed string that is included in the signed bytes of each statement. It keeps the signature from being mistaken for one
+/// that the same key made for another purpose. Must stay stable.
 const CONTEXT: &str = "aspen recovery 1";
 
 /// A node's report of the runs of `aspen-node recover` that it has made or heard of. It normally includes a description of the

@@ -46,7 +46,7 @@ pub struct RecoveryWatchInputs {
     pub dialer: Dialer,
     /// This node's Raft, from which the current members are read.
     pub raft: RaftHandle,
-    /// This node's replica, through which the watch makes the node refuse requests, and publishes findings.
+    /// This node's replica. The `SplitWatch` uses it to make the node refuse requests, and to publish findings for `aspen doctor`.
     pub replica: Arc<Replica>,
     /// This node's consensus state, which records when a quorum was last confirmed.
     pub consensus: Arc<ConsensusState>,
@@ -64,8 +64,9 @@ pub struct RecoveryWatchInputs {
 pub struct SplitWatch {
     pub(super) inputs: RecoveryWatchInputs,
     watch: Mutex<Watch>,
-    /// Notified when a starting node asks for this node's state. If this node is busy and has lengthened the pause between its
-    /// own rounds of asking, that pause then ends. The starting node needs to know whether this node can still win an election.
+    /// Notified when a starting node asks for this node's state. A busy node pauses longer between its own queries to the other
+    /// members, and this notification ends that longer pause. The starting node needs to know whether this node can still win an
+    /// election.
     pub(super) asked_by_starting_node: Notify,
 }
 
@@ -94,8 +95,12 @@ impl SplitWatch {
         watch
     }
 
-    /// Runs the watch until `stop` is cancelled. It runs the rollback guard, checks the quorum, exchanges statements about
-    /// recoveries with other nodes, and saves its record of recoveries.
+    /// Runs these tasks until `stop` is cancelled:
+    ///
+    /// - The rollback guard.
+    /// - A periodic check whether the cluster has a quorum.
+    /// - The exchange of statements with other nodes, which report runs of `aspen-node recover`.
+    /// - Saving this node's record of those recoveries to disk.
     pub fn run(self: Arc<Self>, stop: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let (RecoveryWatchInputs { dialer, replica, dir, .. }, mut temporary) = (&self.inputs, None);

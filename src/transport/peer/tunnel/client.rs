@@ -39,8 +39,8 @@ const DIAL_STAGGER: Duration = Duration::from_millis(300);
 /// Pause before the members are dialed again.
 const REDIAL_PAUSE: Duration = Duration::from_millis(500);
 
-/// After this machine's addresses change, the tunnel stays with an unresponsive member for this long, because the change is the
-/// likely cause. QUIC migrates the connection meanwhile, and in-flight requests survive.
+/// How long the tunnel stays with an unresponsive member after this machine's addresses have changed. The address change is then
+/// the likely cause, and not the member. QUIC migrates the connection meanwhile, and in-flight requests survive.
 const MOVE_GRACE_PERIOD: Duration = Duration::from_secs(15);
 
 /// How long a new local connection may wait to be forwarded before it is closed. In this time the local program must send its
@@ -109,9 +109,12 @@ impl Tunnel {
         })
     }
 
-    /// Keeps the tunnel connected to a member, and switches to another if that one fails. Returns only with an error: the
-    /// cluster refuses this client's key, `aspen-node recover` has replaced the cluster, or the first connection takes longer
-    /// than `first_within`. Reconnecting has no time limit.
+    /// Keeps the tunnel connected to a member, and switches to another if that one fails. Reconnecting has no time limit.
+    /// Returns only with an error, in these cases:
+    ///
+    /// - The cluster refuses this client's key.
+    /// - `aspen-node recover` has replaced the cluster.
+    /// - The first connection takes longer than `first_within`.
     pub fn run<'a>(
         &'a mut self,
         first_within: Duration,
@@ -244,9 +247,9 @@ impl Tunnel {
         used: &Member,
         notify: &mut dyn FnMut(TunnelEvent),
     ) -> Result<Member, TunnelError> {
-        // `reported` keeps the user from getting the same `Unreachable` event repeatedly, as a flapping relay would cause. The
-        // event is sent only for a new set of relays that refuse this client, or if a node turns out to have joined another
-        // cluster.
+        // `reported` keeps the user from getting the same `Unreachable` event repeatedly, for example while a relay is flapping.
+        // The event is sent again only if a different set of relays refuses this client, or if a node turns out to have joined
+        // another cluster.
         let mut reported = Vec::new();
         loop {
             let found = self.find(Some(used)).await;
@@ -304,8 +307,9 @@ impl Tunnel {
             match dialed {
                 Ok(member) if member.trouble().is_none() => return Ok(member),
                 Ok(member) => without_leader = Some(member),
-                // With a ticket's secret, one refusal is final, because all members judge a ticket alike. Without a secret, keep
-                // trying, because the client's key may be in the settings of only some members.
+                // If the client presented a ticket's secret, one refusal is final, because all members judge a ticket alike.
+                // Without a secret, try the other members, because only some of them may have the client's key in their
+                // settings.
                 Err(Trouble::Refused(reason)) if secret.is_some() => {
                     return Err(TunnelError::Refused(reason));
                 }
@@ -370,8 +374,8 @@ async fn accept(listener: TcpListener, slots: Arc<Semaphore>, current: watch::Re
 async fn carry(mut local: TcpStream, mut current: watch::Receiver<Option<Connection>>) -> Option<()> {
     local.set_nodelay(true).ok()?;
     let opened = async {
-        // Open the stream only once the local program has sent something. The node learns of a stream only by its first byte, so
-        // it could never close a stream without data.
+        // Open the stream only once the local program has sent something. The node learns of a QUIC stream only when its first
+        // byte arrives, so the node could never close a stream on which nothing is sent.
         local.readable().await.ok()?;
         let is_open = |connection: &Option<Connection>| {
             connection.as_ref().is_some_and(|it| it.close_reason().is_none())
@@ -386,7 +390,7 @@ async fn carry(mut local: TcpStream, mut current: watch::Receiver<Option<Connect
         tokio::io::copy(&mut read, &mut send).await.ok();
         send.finish().ok();
         // End this local connection soon after the connection to the member has closed. Otherwise a program that does not read
-        // its reply would hold its permit forever.
+        // its reply would occupy one of the tunnel's connection slots forever.
         connection.closed().await;
         sleep(DRAIN_TIMEOUT).await;
     };

@@ -1,5 +1,5 @@
-//! A tunnel that a program uses in-process to send HTTP requests to a node. It opens no local port, which other users of the
-//! machine could reach.
+//! A tunnel through which a program sends HTTP requests to a node from within its own process. Unlike `aspen connect`, it opens
+//! no local port, so other users of the machine cannot use it.
 //!
 //! # Invariants
 //!
@@ -28,8 +28,9 @@ use super::member::{Member, Trouble};
 use crate::network::endpoint::close_endpoint;
 use crate::ticket::client::ClientTicket;
 
-/// Pause before dialing a node a second time. The node closes a new connection if an earlier process with the same key still had
-/// one open. Both sides must see those connections close before the second dial.
+/// Pause before a node is dialed a second time, after it has closed the first connection. A node does that if an earlier process
+/// with the same client key still had a connection open: it closes both. Both sides must see those connections close before the
+/// second dial.
 const REDIAL_PAUSE_MS: u64 = 100;
 
 /// Size limit of an HTTP reply body. The client library has the same limit.

@@ -22,7 +22,7 @@ pub enum TunnelError {
     /// The operating system could not open a socket.
     #[error("no socket can be opened: {0}")]
     Socket(String),
-    /// The cluster does not admit the key.
+    /// The cluster does not admit this client's public key.
     #[error("the cluster refuses this client: {0}")]
     Refused(String),
     /// No member answered when the client first tried to connect.
@@ -88,8 +88,8 @@ impl ClientEndpoint {
         }
     }
 
-    /// Returns an explanation for each relay that refuses this client's key. Such a refusal does not end the tunnel, for two
-    /// reasons: relays are not authenticated, and the node that hosts the relay may have outdated state.
+    /// Returns an explanation for each relay that refuses this client's key. Such a refusal does not end the tunnel, because it
+    /// may be wrong: a relay is not authenticated, and the node that hosts it may have outdated state.
     pub(super) fn relay_refusals(&self) -> Vec<Cause> {
         let refusal = |url| Cause {
             observation: format!("the relay {url} does not admit this client's key"),
@@ -98,8 +98,9 @@ impl ClientEndpoint {
         self.relays.iter().flat_map(|mux| mux.refusing()).map(refusal).collect()
     }
 
-    /// Returns the addresses that iroh must dial to reach the member `info`. If the relay multiplexer is in use, the member's
-    /// relay URL is replaced with the multiplexer's loopback relay.
+    /// Returns the addresses that iroh must dial to reach the member `info`. If the client uses the relay multiplexer
+    /// (`RelayMux`), the member's relay URL is replaced with that of the multiplexer's relay on loopback. The multiplexer
+    /// forwards from there to the real relays.
     pub(super) fn dialable(&self, info: &NodeInfo) -> NodeInfo {
         self.relays.as_ref().map_or_else(|| info.clone(), |mux| mux.redirect(info))
     }

@@ -21,8 +21,8 @@ use crate::network::endpoint::observed::ObservedAddresses;
 /// stays relayed, so the rounds never end.
 const ASK_INTERVAL_MS: u64 = 60_000;
 
-/// How long this client waits for another member to report the client's public address, in units of `REPORT_INTERVAL_MS`. If the
-/// connection to that member began on a relay, it needs this time to find a direct path.
+/// How long this client waits for another member to report the client's public address, in units of `REPORT_INTERVAL_MS`. The
+/// member sees that address only over a direct path, and a connection that began on a relay needs this time to find one.
 const REPORTS_MAX_COUNT: usize = 6;
 
 /// Keeps recording in `observed` the addresses under which members see this client, for as long as the tunnel uses the member `used`.

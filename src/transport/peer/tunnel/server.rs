@@ -1,11 +1,12 @@
-//! A node's end of a client tunnel: admits clients, and passes their streams to the client port.
+//! A node's end of a client tunnel: admits clients, and passes their streams to the node's client API.
 //!
 //! # Invariants
 //!
-//! - No stream of a client is served before the client's key is admitted. Nothing is written for an unknown key without a valid
-//!   ticket.
-//! - A client key has at most one connection to a node. Once this node has applied a revocation or any other change of that
-//!   client, it closes the connection within `REPORT_INTERVAL_MS`.
+//! - No stream of a client is served before the client's public key is admitted. A caller with an unknown key causes no write to
+//!   the store, unless it has a valid ticket.
+//! - A client key has at most one connection to a node.
+//! - If a client is revoked or otherwise changed, its connection is closed within `REPORT_INTERVAL_MS` after this node has
+//!   applied the change.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -31,7 +32,8 @@ use crate::ticket::node::public_key;
 use crate::wire::frame::write_message;
 use crate::wire::messages::REFUSED;
 
-/// The most members that a report to a client lists. The client may dial all of them when the member that it uses fails.
+/// The most members that a node lists in its status report to a tunnel client. The number is limited, because the client may
+/// dial all of them when its current member fails.
 const MEMBERS_MAX_COUNT: usize = 16;
 
 /// The parts of a node that tunnels use.
@@ -54,7 +56,7 @@ pub(crate) struct Admitted {
 
 /// Why the node closes a client's tunnel connection.
 enum End {
-    /// The cluster does not admit the key.
+    /// The cluster does not admit the client's public key.
     Refused(AuthError),
     /// The client may try again, here or at another member.
     NotNow(String),

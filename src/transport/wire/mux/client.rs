@@ -39,9 +39,11 @@ struct Queued<Q, A> {
 }
 
 impl<Q: RpcMessage + Payload, A: RpcMessage> RequestStream<Q, A> {
-    /// Spawns a task that sends requests to `node_id` on the stream that the future `opened` yields. Requests can be queued
-    /// before the stream is open. While the stream is blocked, requests stay in memory even if their callers have given up, but
-    /// at most twice `queued_max_count` of them.
+    /// Spawns a task that sends requests to `node_id`, and returns a handle to it. The future `opened` yields the stream to send
+    /// on. Requests can be queued before that stream is open.
+    ///
+    /// While the stream is blocked, requests stay in memory even if their callers have given up. At most twice
+    /// `queued_max_count` requests are held in this way.
     pub(crate) fn open(
         node_id: NodeId,
         queued_max_count: usize,

@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //!
-//! - No further message is read while a stream's in-flight requests are at their limit in number or size. So only the last
-//!   message that was read can exceed the limit.
+//! - A stream's in-flight requests are limited in number and in total size. While either limit is reached, no further message is
+//!   read. So only the requests of the last message can exceed a limit.
 //! - A message holds at most `FORWARD_BATCH_MAX_COUNT` answers. Only its last answer may take its payload beyond
 //!   `FORWARD_BATCH_MAX_BYTES`.
 //! - If the peer does not accept a message within `WIRE_ANSWER_TIMEOUT_MS`, the stream is abandoned.

@@ -64,9 +64,10 @@ impl Caller {
     }
 
     /// Finds the nodes that answer at the addresses of a host name. The list has at least one node, and may include this node.
-    /// Their keys are unverified.
+    /// Each node has only claimed its public key, and has not proved that it owns the key.
     ///
     /// # Errors
+    ///
     /// Why no node answers, as a phrase to be printed after the host name.
     pub fn find<'a>(&'a self, polled: &'a mut PolledName) -> BoxFuture<'a, Result<Vec<NodeInfo>, String>> {
         Box::pin(async move {

@@ -25,9 +25,9 @@ use crate::wire::messages::ALPN_NAME;
 /// delay of Happy Eyeballs (RFC 8305).
 const OTHER_VERSION_TIMEOUT_MS: u64 = 250;
 
-/// Scans all addresses of one host name concurrently, and returns the node key or the error for each. Once the IPv4 scans have
-/// finished and found a node, the IPv6 scans get only `OTHER_VERSION_TIMEOUT_MS` more, and vice versa. If they take longer,
-/// their addresses are left out of the result.
+/// Asks all addresses of one host name concurrently for the public key of the node there, and returns the key or the error for
+/// each. If all IPv4 addresses are done and one has a node, the IPv6 addresses get only `OTHER_VERSION_TIMEOUT_MS` more, and
+/// vice versa. If they take longer, they are left out of the result.
 pub(super) async fn scan_all(
     addresses: Vec<SocketAddr>,
     timeout: Duration,
@@ -73,8 +73,9 @@ fn client_config(recorder: Arc<KeyRecorder>) -> noq::ClientConfig {
     noq::ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).expect("ring has QUIC's cipher suite")))
 }
 
-/// The scan's TLS client identity, which has no key. It claims to have a raw public key, because iroh otherwise ends the
-/// handshake at once. The scan aborts before the key must be sent.
+/// The TLS client identity for a handshake that only reads the server's public key. It claims to have a raw public key, because
+/// iroh otherwise ends the handshake at once. It actually has none, which is safe because the handshake is aborted before the
+/// client's key must be sent.
 #[derive(Debug)]
 struct NoRawKey;
 

@@ -32,7 +32,7 @@ impl Binding {
         Self::so_far(connection).expect("the handshake is complete, and TLS exports 32 bytes")
     }
 
-    /// Returns the binding of a connection, or `None` if its handshake is not complete yet.
+    /// Exports the TLS keying material of `connection`, or returns `None` if its handshake is not complete yet.
     pub(super) fn so_far(connection: &Connection<impl ConnectionState>) -> Option<Self> {
         let mut bytes = [0; 32];
         connection.export_keying_material(&mut bytes, EXPORTER_LABEL, &[]).ok().map(|()| Self(bytes))

@@ -88,7 +88,8 @@ async fn receive_rest(
     let resumed = handlers.inbox.resume(header.meta.clone(), bytes, checksum);
     let mut incoming = match in_install_time(bytes, resumed).await? {
         Resumed::Partial(incoming) => incoming,
-        // The snapshot has already arrived, and only the answer to the last attempt was lost.
+        // The whole snapshot arrived in an earlier attempt, but this node's answer was lost. So verify and install the copy that
+        // is already here.
         Resumed::Complete(snapshot) => {
             let snapshot = Snapshot { meta: header.meta, snapshot };
             let intact = handlers.reader.check_snapshot(&snapshot).await;
@@ -166,7 +167,8 @@ async fn install(
     installed
 }
 
-/// Has Raft install a snapshot, and returns this node's vote once the installed data is on disk.
+/// Has Raft install a snapshot from the leader with this `vote`. Once the installed data is on disk, returns this node's current
+/// Raft vote, which is the answer to the leader.
 async fn pass_to_raft(handlers: &Handlers, vote: Vote, snapshot: Snapshot) -> SnapshotReply {
     let response = handlers.raft.install_full_snapshot(vote, snapshot).await;
     response.map(|SnapshotResponse { vote }| vote).map_err(|error| error.to_string())
