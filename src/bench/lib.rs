@@ -6,8 +6,8 @@
 //! thus shows in the latency of every request that it delayed, including requests that were never sent because of it.
 //!
 //! # Invariants
-//! - A run always ends: at the latest after its duration plus the timeout of one operation (`load.rs`). It ends earlier if a
-//!   client cannot connect in time.
+//! - A run always ends. Once all clients are connected, it takes at most the warm-up, the measured duration and one
+//!   operation's timeout (`load.rs`). It fails if a client cannot connect in time.
 //! - A client has one request in flight at a time.
 
 pub mod cpu;

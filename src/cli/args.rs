@@ -343,7 +343,7 @@ impl Command {
         self.uses_addresses() && !matches!(self, Self::WaitReady { .. } | Self::Ui(_) | Self::Init { .. })
     }
 
-    /// Whether this command contacts the nodes of `--addr`. Offline commands, such as `aspen backup --check`, do not.
+    /// Whether this command contacts the nodes of `--addr`. Offline commands, such as the check of a backup file, do not.
     pub(super) fn uses_addresses(&self) -> bool {
         match self {
             Self::Completion { .. } | Self::Connect(_) => false,

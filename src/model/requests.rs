@@ -132,7 +132,7 @@ impl Request {
     ///
     /// # Errors
     ///
-    /// If the request is malformed or exceeds one of the [`limits`]. Each limit has its own error.
+    /// If the request is malformed or exceeds one of the fixed [`limits`].
     pub fn validate(&self) -> Result<(), KvError> {
         self.ensure_within(&limits::RequestLimits::CEILING)?;
         if let Some(session) = &self.session {

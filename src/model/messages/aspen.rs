@@ -704,7 +704,8 @@ impl ::prost::Name for DepartureChange {
         "/aspen.DepartureChange".into()
     }
 }
-/// Overwrites what the cluster knows about the machines of members. A record is ignored unless its public key is a member's.
+/// Stores each listed record of a machine, in place of the record with the same public key. A record is ignored unless its
+/// node ID and its public key belong to one current member.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MachineRecords {
     #[prost(message, repeated, tag = "1")]

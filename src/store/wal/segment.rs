@@ -33,7 +33,7 @@ pub(super) struct Segment {
     pub(super) file: Arc<dyn DiskFile>,
 }
 
-/// The records that one disk write stored in a segment, after they were read back and verified.
+/// One write to a segment, read back from the disk and verified: its head and its records.
 pub(super) struct Write {
     /// The encoded bytes of the write's head and records.
     pub(super) bytes: Vec<u8>,

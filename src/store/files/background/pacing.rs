@@ -27,8 +27,8 @@ const STEP_TARGET: Duration = Duration::from_millis(10);
 /// Time without a sync after which the log counts as idle.
 const IDLE_AFTER: Duration = Duration::from_millis(250);
 
-/// Background work may delay the Raft log's syncs by a total of at most the elapsed time divided by this number. The work pauses
-/// to stay below that limit.
+/// Background work aims to delay the Raft log's syncs by at most a quarter of the time that it runs, including its pauses. If
+/// it has delayed them more, it pauses to make up for that.
 const LOG_DELAY_DIVISOR: u32 = 4;
 
 /// The shortest pause after a step of background work is the step's duration divided by this number. This minimum leaves CPU
