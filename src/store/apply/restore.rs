@@ -24,8 +24,10 @@
 //!
 //! - No restore brings the revision, or a key's version, close to overflowing its 64 bits.
 //! - A step has no more rows than one request holds. The commit takes the same time however many keys are staged.
-//! - A repeated or delayed step is harmless. A chunk is staged only once, and a restore is committed only once. If a new restore
-//!   supersedes an unfinished one, the remaining steps of the unfinished one have no effect.
+//! - A repeated or delayed step after `Begin` is harmless. A chunk is staged only once, and a restore is committed only once. If a
+//!   new restore supersedes an unfinished one, the remaining steps of the unfinished one have no effect.
+//! - A delayed `Begin` supersedes a newer restore too, whose next step then fails. So neither a member nor `aspen-client` sends a
+//!   `Begin` again if its outcome is unknown.
 
 mod catalog;
 mod import;
