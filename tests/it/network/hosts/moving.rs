@@ -35,7 +35,9 @@ async fn await_noted(cluster: &Cluster, moved: usize, host: &Host) {
         })
         .await;
     }
-    assert_eq!(cluster.nodes[moved].peer().info.addresses, expected);
+    wait_until("its own ticket names only that address", || {
+        cluster.nodes[moved].peer().info.addresses == expected
+    });
 }
 
 async fn a_follower(cluster: &Cluster) -> usize {
