@@ -917,7 +917,7 @@ impl ::prost::Name for RestoreReport {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AdmissionReply {
-    /// The id of the node that redeemed a ticket; 0 for other requests.
+    /// The ID of the node that redeemed a ticket. Zero in the replies to other requests.
     #[prost(uint64, tag = "1")]
     pub node_id: u64,
 }

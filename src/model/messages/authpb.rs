@@ -19,7 +19,7 @@ impl ::prost::Name for UserAddOptions {
 pub struct User {
     #[prost(bytes = "bytes", tag = "1")]
     pub name: ::prost::bytes::Bytes,
-    /// Its hash.
+    /// The hash of the user's password.
     #[prost(bytes = "bytes", tag = "2")]
     pub password: ::prost::bytes::Bytes,
     #[prost(string, repeated, tag = "3")]
@@ -37,7 +37,7 @@ impl ::prost::Name for User {
         "/authpb.User".into()
     }
 }
-/// Access to a key, or to a range of keys.
+/// Allows reading, writing or both, for a key or for a range of keys.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Permission {
     #[prost(enumeration = "permission::Type", tag = "1")]

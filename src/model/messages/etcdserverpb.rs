@@ -5,7 +5,7 @@ pub struct ResponseHeader {
     pub cluster_id: u64,
     #[prost(uint64, tag = "2")]
     pub member_id: u64,
-    /// The store's revision when the request was served; for a write, the write's own.
+    /// The store's revision when the request was served. In the response to a write, this is the revision of that write.
     #[prost(int64, tag = "3")]
     pub revision: i64,
     #[prost(uint64, tag = "4")]
@@ -21,18 +21,18 @@ impl ::prost::Name for ResponseHeader {
         "/etcdserverpb.ResponseHeader".into()
     }
 }
-/// Without `range_end`, a request is about `key` alone. With the single byte 0 as `range_end`, it is about all keys
-/// from `key` on, else about the keys from `key` up to, and without, `range_end`. So it is in each message here.
+/// Reads a range of keys. In every message, the range runs from `key` up to, but not including, `range_end`. An empty
+/// `range_end` selects only `key`. A `range_end` of a single zero byte selects `key` and all keys after it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RangeRequest {
     #[prost(bytes = "bytes", tag = "1")]
     pub key: ::prost::bytes::Bytes,
     #[prost(bytes = "bytes", tag = "2")]
     pub range_end: ::prost::bytes::Bytes,
-    /// Return at most so many keys; 0 for all.
+    /// The most keys to return. Zero means no limit.
     #[prost(int64, tag = "3")]
     pub limit: i64,
-    /// Read the state at this revision; 0 for the newest.
+    /// The revision at which to read the keys. Zero means the newest revision.
     #[prost(int64, tag = "4")]
     pub revision: i64,
     #[prost(enumeration = "range_request::SortOrder", tag = "5")]
@@ -46,7 +46,7 @@ pub struct RangeRequest {
     pub keys_only: bool,
     #[prost(bool, tag = "9")]
     pub count_only: bool,
-    /// Return only keys whose revisions are within these bounds, which are inclusive; 0 for no bound.
+    /// This field and the next three are inclusive bounds on the revisions of the returned keys. Zero means no bound.
     #[prost(int64, tag = "10")]
     pub min_mod_revision: i64,
     #[prost(int64, tag = "11")]
@@ -162,8 +162,8 @@ pub struct RangeResponse {
     /// The range has more keys than were returned.
     #[prost(bool, tag = "3")]
     pub more: bool,
-    /// The number of keys in the range, whatever the limit and the bounds of revisions; 0 where a page ended before all of
-    /// them were counted.
+    /// The number of keys in the whole range, ignoring the request's `limit` and its bounds on revisions. Zero if a page
+    /// ended before all keys were counted.
     #[prost(int64, tag = "4")]
     pub count: i64,
 }
@@ -177,7 +177,7 @@ impl ::prost::Name for RangeResponse {
         "/etcdserverpb.RangeResponse".into()
     }
 }
-/// One chunk of a range. Only the last one has a header, `more` and `count`.
+/// One chunk of a streamed range response. Only the last chunk has a header, `more` and `count`.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RangeStreamResponse {
     #[prost(message, optional, tag = "1")]
@@ -204,10 +204,10 @@ pub struct PutRequest {
     /// Return the previous key and value.
     #[prost(bool, tag = "4")]
     pub prev_kv: bool,
-    /// Keep the value that the key has. It must exist, and `value` must be empty.
+    /// Keep the key's current value. The key must exist, and `value` must be empty.
     #[prost(bool, tag = "5")]
     pub ignore_value: bool,
-    /// Keep the lease that the key has. It must exist, and `lease` must be 0.
+    /// Keep the key's current lease. The key must exist, and `lease` must be 0.
     #[prost(bool, tag = "6")]
     pub ignore_lease: bool,
 }
@@ -335,8 +335,8 @@ impl ::prost::Name for ResponseOp {
         "/etcdserverpb.ResponseOp".into()
     }
 }
-/// Holds where `target` of the key stands in the relation `result` to the operand. With `range_end`, it must hold for
-/// each key of the range.
+/// A condition of a transaction, such as "the version of `key` is greater than 3". `target` selects the key's field, and
+/// `result` is the operator. If `range_end` is set, the condition must be true for every key in the range.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Compare {
     #[prost(enumeration = "compare::CompareResult", tag = "1")]
@@ -463,7 +463,7 @@ impl ::prost::Name for Compare {
         "/etcdserverpb.Compare".into()
     }
 }
-/// Runs `success` if each of `compare` holds, else `failure`. All writes of a transaction have one revision.
+/// Runs `success` if all conditions in `compare` are true, and `failure` otherwise. All its writes share one revision.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TxnRequest {
     #[prost(message, repeated, tag = "1")]
@@ -487,7 +487,7 @@ impl ::prost::Name for TxnRequest {
 pub struct TxnResponse {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
-    /// All comparisons held.
+    /// Whether all conditions of the transaction were true, so that its `success` operations ran.
     #[prost(bool, tag = "2")]
     pub succeeded: bool,
     #[prost(message, repeated, tag = "3")]
@@ -505,10 +505,10 @@ impl ::prost::Name for TxnResponse {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CompactionRequest {
-    /// The oldest revision that can be read afterwards.
+    /// The oldest revision that can still be read after the compaction.
     #[prost(int64, tag = "1")]
     pub revision: i64,
-    /// Answer only when the history is deleted.
+    /// Respond only after the compacted history has been deleted.
     #[prost(bool, tag = "2")]
     pub physical: bool,
 }
@@ -568,7 +568,7 @@ impl ::prost::Name for HashResponse {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HashKvRequest {
-    /// The revision whose keys are hashed; 0 for the newest.
+    /// The revision at which to hash the keys. Zero means the newest revision.
     #[prost(int64, tag = "1")]
     pub revision: i64,
 }
@@ -619,7 +619,7 @@ impl ::prost::Name for SnapshotRequest {
 pub struct SnapshotResponse {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
-    /// Bytes that follow this piece.
+    /// How many bytes of the snapshot remain to be sent after this response.
     #[prost(uint64, tag = "2")]
     pub remaining_bytes: u64,
     #[prost(bytes = "bytes", tag = "3")]
@@ -670,20 +670,20 @@ pub struct WatchCreateRequest {
     pub key: ::prost::bytes::Bytes,
     #[prost(bytes = "bytes", tag = "2")]
     pub range_end: ::prost::bytes::Bytes,
-    /// The first revision of which changes are told; 0 for those from now on.
+    /// The first revision whose changes are sent. Zero means that the watch gets only future changes.
     #[prost(int64, tag = "3")]
     pub start_revision: i64,
-    /// Tell from time to time how far the watch has come, when nothing changes.
+    /// While no watched key changes, periodically send the revision that the watch has reached.
     #[prost(bool, tag = "4")]
     pub progress_notify: bool,
     #[prost(enumeration = "watch_create_request::FilterType", repeated, tag = "5")]
     pub filters: ::prost::alloc::vec::Vec<i32>,
     #[prost(bool, tag = "6")]
     pub prev_kv: bool,
-    /// The watch's id on its stream; 0 for one that the server chooses.
+    /// The ID that identifies the watch on its stream. Zero lets the server choose an ID.
     #[prost(int64, tag = "7")]
     pub watch_id: i64,
-    /// Split long responses.
+    /// Allow the server to split a long response into several.
     #[prost(bool, tag = "8")]
     pub fragment: bool,
 }
@@ -773,7 +773,7 @@ pub struct WatchResponse {
     pub created: bool,
     #[prost(bool, tag = "4")]
     pub canceled: bool,
-    /// The oldest revision that can be watched, where the watch asked for an older one.
+    /// The oldest revision that can still be watched. Set if the watch needs a revision that has been compacted.
     #[prost(int64, tag = "5")]
     pub compact_revision: i64,
     #[prost(string, tag = "6")]
@@ -796,10 +796,10 @@ impl ::prost::Name for WatchResponse {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseGrantRequest {
-    /// In seconds.
+    /// The lease's time to live, in seconds.
     #[prost(int64, tag = "1")]
     pub ttl: i64,
-    /// 0 for one that the server chooses.
+    /// The ID of the new lease. Zero lets the server choose an ID.
     #[prost(int64, tag = "2")]
     pub id: i64,
 }
@@ -885,7 +885,7 @@ pub struct LeaseKeepAliveResponse {
     pub header: ::core::option::Option<ResponseHeader>,
     #[prost(int64, tag = "2")]
     pub id: i64,
-    /// 0 if the lease does not exist.
+    /// The lease's time to live after the renewal, in seconds. Zero if the lease does not exist.
     #[prost(int64, tag = "3")]
     pub ttl: i64,
 }
@@ -923,7 +923,7 @@ pub struct LeaseTimeToLiveResponse {
     pub header: ::core::option::Option<ResponseHeader>,
     #[prost(int64, tag = "2")]
     pub id: i64,
-    /// What is left, in seconds; -1 if the lease does not exist.
+    /// The seconds until the lease expires, or -1 if the lease does not exist.
     #[prost(int64, tag = "3")]
     pub ttl: i64,
     #[prost(int64, tag = "4")]
@@ -1342,7 +1342,7 @@ impl ::prost::Name for StatusRequest {
 pub struct StatusResponse {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
-    /// The version of etcd whose API is served.
+    /// The version of etcd whose API this server implements.
     #[prost(string, tag = "2")]
     pub version: ::prost::alloc::string::String,
     #[prost(int64, tag = "3")]
@@ -1499,7 +1499,7 @@ pub struct AuthUserAddRequest {
     pub password: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "3")]
     pub options: ::core::option::Option<super::authpb::UserAddOptions>,
-    /// In base64. Members log this in place of the password.
+    /// The password's hash, in base64. The Raft log stores this hash instead of the password.
     #[prost(string, tag = "4")]
     pub hashed_password: ::prost::alloc::string::String,
 }
@@ -1625,7 +1625,7 @@ pub struct AuthUserChangePasswordRequest {
     pub name: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub password: ::prost::alloc::string::String,
-    /// In base64. Members log this in place of the password.
+    /// The password's hash, in base64. The Raft log stores this hash instead of the password.
     #[prost(string, tag = "3")]
     pub hashed_password: ::prost::alloc::string::String,
 }

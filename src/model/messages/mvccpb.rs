@@ -14,7 +14,7 @@ pub struct KeyValue {
     pub version: i64,
     #[prost(bytes = "bytes", tag = "5")]
     pub value: ::prost::bytes::Bytes,
-    /// The lease that the key is attached to; 0 for none.
+    /// The ID of the lease that the key is attached to. Zero if the key has no lease.
     #[prost(int64, tag = "6")]
     pub lease: i64,
 }
@@ -32,10 +32,10 @@ impl ::prost::Name for KeyValue {
 pub struct Event {
     #[prost(enumeration = "event::EventType", tag = "1")]
     pub r#type: i32,
-    /// What the key became. Of a deletion it has the key and the revision alone.
+    /// The key and its value after the change. For a deletion, only the key and the deletion's revision are set.
     #[prost(message, optional, tag = "2")]
     pub kv: ::core::option::Option<KeyValue>,
-    /// What the key was before, if the watch asks for it.
+    /// The key and its value before the change. Set only if the watch asked for it.
     #[prost(message, optional, tag = "3")]
     pub prev_kv: ::core::option::Option<KeyValue>,
 }

@@ -3,7 +3,7 @@
 pub struct CampaignRequest {
     #[prost(bytes = "bytes", tag = "1")]
     pub name: ::prost::bytes::Bytes,
-    /// The leadership ends with this lease.
+    /// The ID of the candidate's lease. The leadership ends when this lease expires or is revoked.
     #[prost(int64, tag = "2")]
     pub lease: i64,
     #[prost(bytes = "bytes", tag = "3")]
@@ -36,7 +36,7 @@ impl ::prost::Name for CampaignResponse {
         "/v3electionpb.CampaignResponse".into()
     }
 }
-/// What a client that was elected shows to speak as the leader.
+/// Proof that a client has won an election. The client sends it to change the leader's value, or to resign.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaderKey {
     #[prost(bytes = "bytes", tag = "1")]

@@ -3,7 +3,7 @@
 pub struct LockRequest {
     #[prost(bytes = "bytes", tag = "1")]
     pub name: ::prost::bytes::Bytes,
-    /// The lock ends with this lease.
+    /// The ID of the caller's lease. The lock is released when this lease expires or is revoked.
     #[prost(int64, tag = "2")]
     pub lease: i64,
 }
@@ -21,7 +21,7 @@ impl ::prost::Name for LockRequest {
 pub struct LockResponse {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
-    /// It exists for as long as the caller holds the lock.
+    /// A key that exists for as long as the caller holds the lock.
     #[prost(bytes = "bytes", tag = "2")]
     pub key: ::prost::bytes::Bytes,
 }
