@@ -336,7 +336,7 @@ pub struct Sources<'a> {
 }
 
 /// Checked settings, and where each of them came from.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Loaded {
     /// The settings.
     pub config: Config,

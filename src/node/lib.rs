@@ -212,6 +212,7 @@ impl Node {
         let Resources { config, data_dir, metadata, .. } = &resources;
         let started = startup::raft::start(&resources).await?;
         let supervision = Supervision::start(stop.clone()).await?;
+        let settings_at_start = Arc::new(settings.clone());
         let settings = Arc::new(Mutex::new(settings));
         let turn = watch::Sender::new(None);
         let host = ProcessHost {
@@ -248,6 +249,7 @@ impl Node {
             access: resources.access.clone(),
             tls: resources.tls.clone(),
             service: services.clone(),
+            at_start: settings_at_start,
             in_force: settings,
             logs: logs.clone(),
             dialer: started.dialer.clone(),

@@ -3,9 +3,10 @@
 //! - The log filter and the leader priority.
 //! - The settings that the node reports to its cluster, such as the list of members.
 //!
-//! All other settings take effect at the next start, and the log names those that have changed. If the new settings are refused,
-//! nothing changes, and the node reports the refusal until a reload succeeds. A reload also checks the files that only the next
-//! start would use, so that a mistake shows while the node still serves.
+//! All other settings take effect at the next start, and each reload logs those that differ from their values at startup. If the
+//! new settings are refused, the node keeps its current ones, and reports the refusal until a reload succeeds. Valid new TLS
+//! files are used even then, because the node also watches them between reloads. A reload also checks the files that only the
+//! next start would use, so that a mistake shows while the node still serves.
 
 mod findings;
 
@@ -129,6 +130,8 @@ pub(super) async fn tokens(source: SettingsSource, access: AccessList, tls: Opti
 #[derive(Clone)]
 pub(super) struct Reload {
     pub source: SettingsSource,
+    /// The settings that were loaded at startup. The node still uses these values for each setting that needs a restart.
+    pub at_start: Arc<Loaded>,
     /// The settings that were loaded at startup, or by the last successful reload.
     pub in_force: Arc<Mutex<Loaded>>,
     pub logs: LogControl,
@@ -239,8 +242,9 @@ impl Reload {
         if has_new_ticket || (has_new_list && is_waiting && loaded.config.declares_members()) {
             self.restart.ask(RELOADED);
         }
+        let changed_since_start = loaded.differing(&self.at_start);
         let fixed = KEYS.iter().filter(|key| !key.reloadable).map(|key| key.name);
-        let later: Vec<&str> = fixed.filter(|name| changed.contains(name)).collect();
+        let later: Vec<&str> = fixed.filter(|name| changed_since_start.contains(name)).collect();
         if later.is_empty() {
             tracing::info!("reloaded the configuration");
         } else {

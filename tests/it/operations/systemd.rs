@@ -136,13 +136,16 @@ fn a_hangup_has_the_settings_read_again_and_bad_ones_change_nothing() {
 
     write("log_filter = \"info\"\n[kv]\nhistory_revisions = 5000\n");
     reload(&node, "changed the log filter from 'debug' to 'info'");
+    let warnings_count = || node.last_log().matches("only after a restart: kv.history_revisions").count();
+    wait_until("the reload warns again, because the node has not restarted", || warnings_count() == 2);
 
     let key = "8a88e3dd7409f195fd52db2d3cba5d72ca6709bf1d94121bf3748801b40f6f5c";
     assert!(!node.get("/peers").body.contains(key));
     write(&format!(
         "log_filter = \"info\"\n[[peers]]\nnode_id = 2\npublic_key = \"{key}\"\naddresses = [\"127.0.0.1:9\"]\n"
     ));
-    reload(&node, "these settings take effect only after a restart: kv.history_revisions");
+    reload(&node, "reloaded the configuration\n");
+    assert_eq!(warnings_count(), 2, "the setting has its value from the start again");
     assert!(node.get("/peers").body.contains(key), "a further peer is known at once");
     assert!(node.terminate().success());
 }

@@ -9,7 +9,7 @@ use super::advice::is_accepted;
 const PREFIX: &str = "ETCD_";
 
 /// The variables of etcd that are set.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct EtcdVariables {
     names: BTreeSet<String>,
     /// The number of members in `ETCD_INITIAL_CLUSTER`.
