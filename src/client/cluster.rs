@@ -89,7 +89,8 @@ impl KvClient {
     /// See [`ClientError`].
     pub async fn add_peers(&self, tickets: Vec<String>) -> Result<PeersForm, ClientError> {
         let body = to_json(&AddPeersForm { peers: tickets });
-        self.send(self.call(Method::POST, "/peers", body, Repeat::Freely)).await
+        let call = self.call(Method::POST, "/peers", body, Repeat::Idempotently);
+        self.send(Call { effect: Effect::Change, ..call }).await
     }
 
     /// Makes the answering node disconnect and forget a peer that is not a member.

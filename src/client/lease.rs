@@ -87,7 +87,8 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn revoke_lease(&self, lease: u64) -> Result<WriteReplyForm, ClientError> {
-        self.send(self.call(Method::DELETE, format!("/leases/{lease}"), Bytes::new(), Repeat::Freely)).await
+        let call = self.call(Method::DELETE, format!("/leases/{lease}"), Bytes::new(), Repeat::Idempotently);
+        self.send(call).await
     }
 
     /// Acquires the lock or leadership `name` with a new lease, and waits as long as that takes. `value` is stored in this

@@ -62,13 +62,26 @@ const _: () = assert!(limits::RANGE_MAX_BYTES * 4 < REPLY_MAX_BYTES);
 pub(super) enum Repeat {
     /// The request is a read or a lease renewal. It may even be sent to a second member before the first one has answered.
     Concurrently,
-    /// The request is idempotent, so it can be sent again once an attempt has failed.
+    /// The request changes no keys, members or peers, and can be sent again once an attempt has failed. Examples are taking a
+    /// snapshot and granting a lease.
     Freely,
+    /// The request changes keys or peers, but a second attempt changes nothing more, so it can be sent again.
+    Idempotently,
     /// The request can be sent again because it carries a session. The cluster uses the session to recognize a retry, and
     /// applies the request only once.
     WithSession,
     /// The request must not be sent again if it may have taken effect.
     Never,
+}
+
+impl Repeat {
+    /// Whether the caller must be told if a failed request may still have taken effect.
+    pub(super) fn reports_unknown_outcome(self) -> bool {
+        match self {
+            Self::Concurrently | Self::Freely => false,
+            Self::Idempotently | Self::WithSession | Self::Never => true,
+        }
+    }
 }
 
 /// The path of a request, with its query.

@@ -230,6 +230,22 @@ async fn deadline_is_respected_and_an_unanswered_write_has_an_unknown_outcome() 
 }
 
 #[tokio::test]
+async fn unanswered_idempotent_changes_are_sent_again_and_have_an_unknown_outcome() {
+    let node = FakeNode::start([Act::HangUp, refused(404, &KvError::LeaseNotFound)]).await;
+    let error = client(&[node.address]).revoke_lease(7).await.unwrap_err();
+    assert!(error.is_outcome_unknown(), "the first attempt may have deleted the lease's keys: {error}");
+    assert_eq!(error.code(), "lease_not_found", "the second attempt was answered");
+
+    let node = FakeNode::start([Act::Hang]).await;
+    let error =
+        client_within(&[node.address], Duration::from_millis(300)).add_peers(vec![]).await.unwrap_err();
+    assert!(error.is_outcome_unknown(), "{error}");
+
+    let error = client_within(&[dead().await], Duration::from_millis(200)).revoke_lease(7).await.unwrap_err();
+    assert!(!error.is_outcome_unknown(), "no node saw the request: {error}");
+}
+
+#[tokio::test]
 async fn stream_tries_no_member_after_its_deadline() {
     let (unresponsive, next) = (FakeNode::start([Act::Hang]).await, FakeNode::start([Act::Hang]).await);
     // The paused clock reaches the deadline only while the first attempt waits.

@@ -112,7 +112,7 @@ impl Progress {
     }
 
     fn outcome_unknown(&self, call: &Call) -> Option<Effect> {
-        (self.unsure && matches!(call.repeat, Repeat::WithSession | Repeat::Never)).then_some(call.effect)
+        (self.unsure && call.repeat.reports_unknown_outcome()).then_some(call.effect)
     }
 
     fn error(&mut self, call: &Call) -> ClientError {
@@ -270,10 +270,7 @@ impl Http {
                 Some("overloaded" | "contended") => self.targets.avoid(&address),
                 _ => self.avoid(&address),
             }
-            if again.is_from_other_cluster()
-                && again.unsure
-                && matches!(call.repeat, Repeat::WithSession | Repeat::Never)
-            {
+            if again.is_from_other_cluster() && again.unsure && call.repeat.reports_unknown_outcome() {
                 tracing::warn!(%address, path = %call.path, "the request may have taken effect: {}", again.reason);
             }
             let give_up = again.unsure && call.repeat == Repeat::Never;
