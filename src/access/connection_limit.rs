@@ -117,7 +117,8 @@ fn lock(taken: &Taken) -> MutexGuard<'_, HashMap<Source, usize>> {
     taken.lock().expect("no code panics while it holds this lock")
 }
 
-/// Pause after a failed `accept`. Such a failure means a lack of file descriptors or memory, so an immediate retry would fail too.
+/// Pause after a failed `accept`. Such a failure usually means a lack of file descriptors or memory, so an immediate retry would
+/// fail too.
 pub const ACCEPT_RETRY_MS: u64 = 100;
 
 #[cfg(test)]

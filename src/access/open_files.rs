@@ -6,7 +6,9 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Number of file descriptors that client connections may not use. They are reserved for:
+/// Number of file descriptors that client connections may not use, unless that is more than half of the open file limit. They
+/// are reserved for:
+///
 /// - Health probes.
 /// - The relay server: one per admitted connection, and two per connection that is not admitted yet.
 /// - Log segments, databases, snapshots, peers and the runtime: 1,024 in total.

@@ -19,7 +19,7 @@ use aspen_service::Services;
 use aspen_store::files::disk::{RealDisk, replace_public_file};
 use futures::future::BoxFuture;
 
-/// Name of the file in the data directory that saves the members' client URLs. It exists only if a member advertises URLs.
+/// Name of the file in the data directory that saves the members' client URLs. It is not created until a member advertises URLs.
 const FILE_NAME: &str = "client-urls.json";
 
 /// Pause between two checks whether the members' client URLs have changed and must be saved again.

@@ -1,8 +1,8 @@
 //! Polls the node state that open streams depend on: permissions, contact with a leader, and readiness. One task polls for all
 //! streams.
 //!
-//! An idle stream therefore needs no timer of its own. It wakes only when that state changes, or at each poll while there is no
-//! leader.
+//! An idle stream therefore needs no timer of its own. It wakes when that state changes or the settings are reloaded, and at
+//! each poll while the node has no leader or is not serving.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The API's errors, and the only place that maps each of them to a status code.
+//! The API's errors, and the only place that maps each of them to an HTTP status code.
 
 use aspen_model::json::{ErrorBody, ErrorForm, FormError, OTHER_CLUSTER, OTHER_CLUSTER_ACTION};
 use aspen_model::{

@@ -65,10 +65,9 @@ fn server() -> (Runtime, Router) {
     (runtime, router)
 }
 
-/// Sends `input` as the entire content of one connection, and checks the responses.
+/// Sends `input` as the entire content of one connection, and returns whether the first request succeeded.
 ///
-/// Each request must be answered, never with status 500, and each error body must be JSON. Returns whether the first request
-/// succeeded.
+/// Panics if a response has status 500, or if an error response has a body that is not JSON with an error code.
 pub fn http_request(input: &[u8]) -> bool {
     let answers = SERVER.with(|server_once| {
         let (runtime, router) = server_once.get_or_init(server);

@@ -1,12 +1,14 @@
 //! Serves the client port: Aspen's HTTP API and etcd's API, for clients, operators and probes.
 //!
 //! Handlers are thin: they parse, call one of the two interfaces of [`aspen_raft::backend`] (or [`PeerExchange`]), and map the
-//! result. etcd's API and authentication also read the state through `aspen_store`. Responses are JSON, except for gRPC, event
-//! streams, metrics, backups and the console. Only the module `error` maps failures to status codes. [`aspen_model::json`]
-//! defines the JSON bodies.
+//! result. etcd's API and authentication also read the state through `aspen_store`. Most responses are JSON, but not those of
+//! gRPC, event streams, metrics, named health checks, backups and the console. The module `error` maps failures to status codes
+//! for Aspen's API, and `refusal` does so for etcd's API. [`aspen_model::json`] defines the JSON bodies.
 //!
 //! # Invariants
-//! - All memory that a client can make the node hold counts against a memory budget, called an account (`admission.rs`).
+//!
+//! - The memory that clients can make the node hold is limited. It counts against memory budgets, called accounts
+//!   (`admission.rs`), except for small items such as error responses.
 //! - A request may first wait in the admission queues. After that, its reply begins within [`limits::HTTP_REQUEST_TIMEOUT_MS`].
 //!   The exceptions are defragmentation, and locks and elections, which wait for other clients.
 //! - The number of connections is limited, and each wait on a connection has a timeout; see [`serve`].
@@ -139,7 +141,8 @@ pub struct ApiState {
     pub stopping: CancellationToken,
     /// The tokens and public keys with which clients may access this node.
     pub access: AccessList,
-    /// The host names that a request without a token may have in its `Host` header. `localhost` and IP addresses are allowed too.
+    /// The host names that are allowed in the `Host` header of a request that needs no token and has no TLS. `localhost` and IP
+    /// addresses are allowed too.
     pub host_names: Vec<AllowedHost>,
     /// The client URLs that each member has advertised, for the member list.
     pub client_urls: Arc<ClientUrls>,

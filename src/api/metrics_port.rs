@@ -3,9 +3,10 @@
 //! The port has its own routes, so no key and no administrative operation can be reached through it.
 //!
 //! # Invariants
-//! - A connection serves one request, and is closed after `CONNECTION_TIMEOUT_MS`.
-//! - At most `CONNECTIONS_MAX_COUNT` connections are open, and at most `CONNECTIONS_OF_SOURCE_MAX_COUNT` from one address. A
-//!   connection beyond these limits closes the oldest one, so idle connections never keep a probe out.
+//!
+//! - A connection serves one request, and stays open for at most `CONNECTION_TIMEOUT_MS`.
+//! - At most `CONNECTIONS_MAX_COUNT` connections are open, and at most `CONNECTIONS_OF_SOURCE_MAX_COUNT` from one address. A new
+//!   connection that exceeds a limit closes the oldest connection under that limit, so idle connections never keep a probe out.
 //! - Each page of metrics is rendered at most once in `PAGE_MAX_AGE_MS`, and its readers share the bytes.
 
 use std::collections::VecDeque;
@@ -32,7 +33,8 @@ use aspen_access::connection_limit::{ACCEPT_RETRY_MS, Source};
 /// Maximum number of open connections on the metrics port. Probes and scrapers need only a few, each for a moment.
 const CONNECTIONS_MAX_COUNT: usize = 256;
 
-/// Maximum number of open connections from one address. A flood from one address closes only that address's own connections.
+/// Maximum number of open connections from one address. At this limit, a new connection closes the oldest one from the same
+/// address, so a flood from one address cannot take over the port.
 const CONNECTIONS_OF_SOURCE_MAX_COUNT: usize = 32;
 
 /// Maximum lifetime of a connection. It covers receiving the request, a health check that waits for a read, and sending the reply.

@@ -11,7 +11,8 @@ use data_encoding::BASE64;
 use futures::stream::BoxStream;
 use futures::{StreamExt, stream};
 
-/// Approximate length of each chunk of encoded output. Keys and values of at least this length stay shared instead of being copied.
+/// Encoded output is sent once this many bytes have accumulated, if not earlier. Keys and values of at least this length stay
+/// shared instead of being copied.
 const CHUNK_BYTES: usize = 48 * 1024;
 
 /// How many bytes of a long value are converted to base64 or escaped text at a time. It is small because each watcher has its

@@ -1,18 +1,20 @@
-//! Accepts connections and serves HTTP on them, with a timeout on every wait.
+//! Accepts connections, serves HTTP on them, and times out slow clients.
 //!
 //! # Invariants
+//!
 //! These limits apply to a slow or unresponsive client, from the first byte to the last:
 //!
 //! - The number of connections is limited; see [`connection`].
 //! - A request's head (its request line and headers) may take at most `HTTP_HEADER_MAX_BYTES`.
-//! - The head must arrive within [`limits::HTTP_HEADER_TIMEOUT_MS`]. This timeout also limits a connection's idle time, until
-//!   one of its requests is authorized.
+//! - On HTTP/1.1, the head must arrive within [`limits::HTTP_HEADER_TIMEOUT_MS`]. This timeout also limits a connection's idle
+//!   time, until one of its requests is authorized.
 //! - Once a request is authorized, its connection may idle indefinitely, as long as the client answers TCP's keep-alive probes.
-//! - [`limits::HTTP_REQUEST_TIMEOUT_MS`] limits each wait for more of a request's body, and then the work on the request.
+//! - [`limits::HTTP_REQUEST_TIMEOUT_MS`] limits each wait for more of a request's body, and then the work on the request. Locks,
+//!   elections and defragmentation may take longer.
 //! - etcd's clients keep idle HTTP/2 connections open. Such a connection must answer each ping (see [`http2`]).
-//! - An HTTP/2 connection is closed if it sends no authorized request within [`limits::HTTP_HEADER_TIMEOUT_MS`], unless a client
-//!   has authenticated from its address before. A login in progress is answered first, and a gRPC health watch keeps the
-//!   connection open.
+//! - An HTTP/2 connection from another machine is closed if it sends no authorized request within
+//!   [`limits::HTTP_HEADER_TIMEOUT_MS`]. It may stay open if it has a client certificate, or if a client has authenticated from
+//!   its address before. A login in progress is answered first, and a gRPC health watch keeps the connection open.
 //! - A client must keep reading its reply; see [`write_timeout`] and `admission/sending.rs`.
 //! - When the node stops, requests in flight get [`limits::STOP_TIMEOUT_MS`] to finish, and then their connection is closed.
 //!

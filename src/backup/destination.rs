@@ -219,7 +219,7 @@ impl Output {
         }
     }
 
-    /// Removes what was written so far, and returns whether that succeeded.
+    /// Removes what was written so far. Returns false if an S3 upload could not be aborted.
     pub async fn discard(self) -> bool {
         match self {
             Self::File { .. } => true,

@@ -5,8 +5,10 @@
 //! decrypt them.
 //!
 //! # Invariants
+//!
 //! - A chain is continued only while the cluster still has the history that the chain holds.
-//! - A chain is written until the next chain can be restored, and only then are older chains deleted.
+//! - A chain that is due to be replaced is still written until the next chain can be restored.
+//! - A chain is deleted for `--keep` only once a newer chain can be restored.
 //! - Any number of instances of the command can write to one directory. None waits for another, and none holds a lock.
 
 mod base;
@@ -198,8 +200,10 @@ async fn renew(job: &Job<'_>, current: ChainId, upload: &mut Option<Output>) -> 
 }
 
 /// Resumes the cluster's newest backup chain in the directory, which another instance of the command may have started. Starts a
-/// new chain instead if that one cannot be resumed or is due to be replaced. `previous` is the chain that this command wrote
-/// last, and is never resumed.
+/// new chain instead if that one cannot be resumed.
+///
+/// `previous` is the chain that this command wrote last, and is never resumed. If `previous` is set, a chain that is itself due
+/// to be replaced is not resumed either.
 async fn next_chain(
     job: &Job<'_>,
     previous: Option<ChainId>,

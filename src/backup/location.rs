@@ -4,7 +4,7 @@ use std::path::Path;
 
 use crate::error::storage::StorageError;
 
-/// Where a backup, or a directory of backups, is.
+/// The location of a backup, or of a directory of backups.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Location<'a> {
     File(&'a Path),

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //!
-//! Memory holds only the sort buffer, and one key for each run (sorted temporary file) being merged. At most
+//! Memory holds the sort buffer and, for each run (sorted temporary file) being merged, one key and the file's buffers. At most
 //! `MERGED_RUNS_MAX_COUNT` runs are merged at once.
 
 use std::collections::BTreeMap;
@@ -52,8 +52,8 @@ impl Sorter {
         Sorted::open(&self.runs)
     }
 
-    /// How many runs (sorted temporary files) are merged at once. The merge holds one key of each run in memory, and those keys
-    /// together must not exceed the sort buffer's size.
+    /// How many runs (sorted temporary files) are merged at once, which is at least 2. The merge holds one key of each run in
+    /// memory, so the number is chosen to keep those keys within the sort buffer's size.
     fn fan_in(&self) -> usize {
         (self.max_bytes / self.longest_key_bytes).clamp(2, MERGED_RUNS_MAX_COUNT)
     }

@@ -1,7 +1,11 @@
 //! Opens a backup for reading from a file, a pipe or an S3 object. The backup is decrypted and unzipped as needed.
 //!
-//! Only three things are copied to disk: a pipe that must be read more than once, the content of a zip archive, and an etcd
-//! snapshot. The snapshot is converted to a backup when it is first opened.
+//! Only these things are copied to disk:
+//!
+//! - A pipe that must be read more than once.
+//! - A zip archive or an etcd snapshot, unless it is already an unencrypted regular file.
+//! - The content of a zip archive.
+//! - The backup to which an etcd snapshot is converted when it is first opened.
 
 mod etcd_snapshot;
 mod pipe;
@@ -30,8 +34,8 @@ use crate::scratch::temporary_file;
 
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
-/// A backup in a file, a pipe or an S3 object, which can be opened for reading any number of times. Each `open` invalidates the
-/// readers that earlier calls returned.
+/// A backup in a file, a pipe or an S3 object. It can be opened for reading any number of times, unless `read_once` was called.
+/// Each `open` invalidates the readers that earlier calls returned.
 pub struct Source {
     path: PathBuf,
     identities: Identities,

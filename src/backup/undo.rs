@@ -7,7 +7,7 @@
 //!
 //! - Nothing is written before the source has been read to its end. A corrupt backup therefore changes nothing, and a compaction
 //!   cannot stop a restore halfway.
-//! - A value that a client writes after the command has begun is never overwritten or deleted.
+//! - A value that a client writes after the command has begun to read the cluster's keys is never overwritten or deleted.
 //! - An undo skips each key that a later revision has changed again. Optionally, it fails instead. If the undo fits into one
 //!   transaction, such a failure writes nothing at all.
 //! - A key that had a lease is restored only with that same lease. An expired or revoked lease is granted again only if the user

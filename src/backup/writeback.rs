@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use tokio::task::JoinHandle;
 
-/// Bytes that are written between two syncs. A cluster member that syncs its Raft log on the same disk then waits for at most
-/// this many bytes to be written. That takes 10 ms at 100 MB/s.
+/// Bytes that are written between two syncs. A cluster member that syncs its Raft log on the same disk then normally waits for
+/// only about this many bytes to be written. That takes 10 ms at 100 MB/s.
 const STEP_BYTES: usize = 1024 * 1024;
 
 /// Maximum time to wait for the previous sync to finish. After it, writing continues anyway. The timeout is short, because the

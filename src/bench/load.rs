@@ -5,8 +5,10 @@
 //! is the time that they had waited when the run ended.
 //!
 //! # Invariants
+//!
 //! - A client connects within `CONNECT_TIMEOUT_MS`, and an operation ends within `OPERATION_TIMEOUT_MS`.
-//! - Every scheduled operation is counted exactly once: as succeeded, failed or not sent.
+//! - Every operation that is scheduled within the measured period is counted exactly once: as succeeded, failed or not sent. Of
+//!   the warm-up's operations, only the failed ones are counted.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,8 +30,8 @@ const OPERATION_TIMEOUT_MS: u64 = 10_000;
 /// Timeout for a client to connect. It is long enough for a handshake through a relay server.
 const CONNECT_TIMEOUT_MS: u64 = 10_000;
 
-/// At the end of a run, each client records the operations that were scheduled but never sent. This is the maximum number of
-/// steps for that. If there are more operations, each step records several at once.
+/// The most histogram updates that a client makes at the end of a run, to record its operations that were scheduled but never
+/// sent. If there are more such operations, each update records several at once.
 const LEFT_STEPS_MAX_COUNT: u64 = 100_000;
 
 /// The most clients of one benchmark run. Each client may have its own connection.
@@ -44,7 +46,7 @@ pub struct Measured {
     /// The latencies in microseconds, without those of failed operations. An operation that was never sent is recorded with the
     /// time that it had waited, because its latency would have been at least that.
     pub latency_us: Histogram<u64>,
-    /// Failed operations.
+    /// Operations that failed, including those of the warm-up.
     pub errors: u64,
     /// The number of operations that were scheduled but not sent before the run ended, because their client was still waiting
     /// for an earlier answer.
@@ -79,7 +81,7 @@ pub struct Outcome {
     pub kinds: BTreeMap<Kind, Measured>,
     /// The length of the measured period, which excludes the warm-up.
     pub measured: Duration,
-    /// One of the errors that occurred, kept as an example for the report. It is the first error that one of the clients got.
+    /// One client's first error, kept as an example for the report. It need not be the earliest error of the run.
     pub first_error: Option<OperationError>,
 }
 

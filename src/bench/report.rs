@@ -27,12 +27,12 @@ pub struct Report {
     pub measured_s: f64,
     /// Successful operations per second, summed over all kinds of operation.
     pub ops_per_s: f64,
-    /// Operations that failed.
+    /// Operations that failed, including those of the warm-up.
     pub errors: u64,
     /// Operations that were due at the requested rate, but were still not sent when the run ended. More than a few mean that the
     /// store could not keep up with that rate.
     pub not_sent: u64,
-    /// The message of one error that occurred, as an example. It is the first error that one of the clients got.
+    /// The message of one client's first error, as an example. It need not be the earliest error of the run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub first_error: Option<String>,
     /// The CPU time of all nodes together per successful operation, in microseconds.
@@ -49,12 +49,12 @@ pub struct KindReport {
     pub kind: Kind,
     /// Operations that succeeded.
     pub operations: u64,
-    /// Operations that failed.
+    /// Operations that failed, including those of the warm-up.
     pub errors: u64,
     /// Operations that were due, but were still not sent when the run ended. Each counts in the latencies with the time that it
     /// had waited by then.
     pub not_sent: u64,
-    /// Operations per second. Only those that began during the measurement and succeeded are counted.
+    /// Operations per second. Only those that were scheduled within the measured period and succeeded are counted.
     pub ops_per_s: f64,
     /// Latency that half of the operations stay below, in milliseconds.
     pub p50_ms: f64,

@@ -1,5 +1,5 @@
-//! The `aspen-node` binary. It parses the flags, loads the configuration, sets up logging, and runs the node
-//! until a signal stops it.
+//! The `aspen-node` binary. It parses the flags, loads the configuration, sets up logging, and runs the node until a signal or
+//! an error stops it. Its subcommands generate a key, or work on a stopped node's data directory.
 
 #![deny(missing_docs)]
 
@@ -33,8 +33,8 @@ const ONE_THREAD_CORES_MAX_COUNT: usize = 2;
 
 const FAILED: u8 = 1;
 
-/// The exit code for failures that a restart cannot fix: invalid flags or settings, or a lost data directory. The service
-/// manager must not restart the node after it.
+/// The exit code for failures that a restart cannot fix, such as invalid flags or settings, or a lost data directory. The
+/// service manager must not restart a node that exits with this code.
 const REFUSED: u8 = 2;
 
 /// The environment variable in which a failed node passes its error to the new process, when it restarts itself by executing

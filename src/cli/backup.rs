@@ -209,8 +209,8 @@ async fn store(
     Ok(verified)
 }
 
-/// Notifies the cluster that a backup was stored. If `keep` is given, then deletes the cluster's older backups so that `keep`
-/// remain. Returns how many it deleted.
+/// Notifies the cluster that a backup was stored. Then, if `keep` is given, deletes the cluster's older backups so that `keep`
+/// backups remain. Returns how many it deleted.
 async fn report_and_prune(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
@@ -226,7 +226,7 @@ async fn report_and_prune(
     Ok(deleted.map_err(|source| StorageError::Retention(Box::new(source)))?)
 }
 
-/// Removes the incomplete output of a failed command. Prints a note if an S3 upload cannot be aborted.
+/// Removes the incomplete output of a failed command. Without `--json`, prints a note if an S3 upload cannot be aborted.
 pub(crate) async fn discard(terminal: &mut Terminal<'_>, output: Output) {
     if !output.discard().await && !terminal.is_json() {
         terminal.note("the incomplete upload could not be aborted, and its parts remain in the store");

@@ -26,7 +26,8 @@ pub(super) enum Support {
     Ready,
     /// All members support catalogs, but the cluster version has not been raised yet.
     Soon,
-    /// The cluster accepts no catalog, because a member runs an older build or the backend does not support restores.
+    /// The cluster accepts no catalog, because a member runs an older build or the backend does not support restores. An import
+    /// also uses this value if the user lacks the permission to restore.
     Lacking,
 }
 

@@ -140,8 +140,8 @@ async fn voters_without(client: &KvClient, demoted: &[MemberRef]) -> Result<BTre
     let demoted = demoted.iter().map(|member| names::find(&members, member));
     let demoted = demoted.collect::<Result<BTreeSet<_>, _>>()?;
     if !demoted.is_subset(&voters) && !demoted.is_disjoint(&voters) {
-        // `demoted` has both voters and learners. If a learner is about to be promoted, the cluster should refuse to demote it,
-        // but it checks this only in requests that demote no voter. So first send such a request, with the voters unchanged.
+        // `demoted` has both voters and learners. The cluster should refuse to demote a learner that is about to be promoted,
+        // but makes that check only in requests that demote no voter. So first send such a request, with the voters unchanged.
         client.set_voters(voters.clone()).await?;
     }
     Ok(&voters - &demoted)

@@ -23,7 +23,7 @@ use crate::kv::{bytes, read_input};
 use crate::output::{Terminal, readable};
 use crate::password::SHELL_VARIABLE;
 
-/// Maximum length of a key's file extension, such as `properties`, that is copied to the name of the file that the editor opens.
+/// The file that the editor opens gets the key's file extension, such as `properties`, if that extension has at most this many bytes.
 const EXTENSION_BYTES: usize = 16;
 
 pub(super) async fn run(

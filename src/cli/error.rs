@@ -42,13 +42,16 @@ const USER_ACTION: &str = "log in with --user NAME and that user's current passw
 pub enum Exit {
     /// The command succeeded.
     Done,
-    /// There is no such key, a comparison failed, or the cluster is not fault tolerant.
+    /// The command's result is negative. For example, there is no such key, a comparison failed, the lock is held, or the
+    /// cluster is not fault tolerant.
     NotFound,
-    /// The command line or its input is wrong.
+    /// The command line or its input is wrong, or a local step failed, such as writing the output.
     Usage,
-    /// The cluster is unreachable, has no quorum, or is not bootstrapped yet.
+    /// The cluster is unreachable, has no quorum, or is not bootstrapped yet. Similar failures get this code too, such as a lost
+    /// lock or a failed call to an import's source.
     Unavailable,
-    /// The cluster refused the request.
+    /// The cluster refused the request, or the command itself refused to continue, for example because the cluster is not empty.
+    /// A restore or import that is interrupted before it changes anything gets this code too.
     Refused,
     /// A change may or may not have taken effect.
     OutcomeUnknown,

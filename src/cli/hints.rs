@@ -1,5 +1,5 @@
-//! Builds the commands that messages suggest to the user, so that they work when pasted. Each is quoted for the shell, and
-//! repeats the user's connection flags, such as `--addr`.
+//! Builds the commands that messages suggest to the user, so that they work when pasted. They are quoted for the shell, and
+//! repeat the user's connection flags, such as `--addr`, if those apply.
 
 use std::borrow::Cow;
 use std::ffi::{OsStr, OsString};
@@ -153,9 +153,10 @@ impl Reach {
 }
 
 /// Whether the user's connection flags should be added to a suggested command. They are not added in these cases:
-/// - `command` is only a command's name, without its required arguments.
+///
+/// - `command` does not parse, for example because it is only a command's name without its required arguments.
 /// - It is `aspen ticket`, which is run on the new node, or is listed in `FOR_ELSEWHERE`.
-/// - `following`, the text after the command, says on which node to run it.
+/// - `following`, the text after the command, says on which node to run it, and the command is not `init`.
 fn is_for_same_cluster(command: &str, following: Option<&&str>) -> bool {
     let names_a_node = command != "init" && following.is_some_and(|text| text.starts_with(" on "));
     if names_a_node || command == "ticket" || FOR_ELSEWHERE.iter().any(|start| command.starts_with(start)) {

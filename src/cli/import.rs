@@ -1,15 +1,17 @@
 //! `aspen import`: copies a running etcd as of one revision, and then mirrors its changes until the command is interrupted.
 //!
 //! The source etcd is read twice. The first pass checks that everything fits into the destination cluster. The second uploads
-//! the data as a restore, like that of a backup, and keeps the source's revision numbers.
+//! the data as a restore, like that of a backup. A new cluster keeps the source's revision numbers.
+//!
+//! If the destination does not support such a restore, or the user lacks the permission for it, the import falls back to
+//! ordinary writes ([`plain`]).
 //!
 //! # Invariants
 //!
-//! - The destination gets all keys or none. The exception is a destination that does not support such a restore: it is filled by
-//!   ordinary writes ([`plain`]).
+//! - With a restore, the destination gets all keys or none.
 //! - No key that a client has written in the destination is overwritten.
-//! - Memory use does not grow with the number of keys. The import holds only one page of keys or one revision's changes, plus
-//!   the source's leases, users and roles.
+//! - With a restore, memory use does not grow with the number of keys. The import holds only one page of keys or one batch of
+//!   changes, plus the source's leases, users and roles.
 
 mod check;
 mod follow;

@@ -51,8 +51,8 @@ pub(super) struct Job {
     witness: Witness,
     /// The environment variable that identifies the job's processes, as `NAME=VALUE`.
     marker: String,
-    /// The job's processes, as found by the last search of `/proc`. A search runs whenever a signal is handled. Keeping the list
-    /// lets later searches recognize these processes after their parents have exited.
+    /// The job's processes that were found in `/proc` when the job was signalled. `wait` waits for them. The list also lets
+    /// later searches recognize these processes after their parents have exited.
     found: Vec<Process>,
     has_got_sigterm: bool,
     command_ended_at: Option<Instant>,

@@ -1,6 +1,6 @@
 //! The commands of the `aspen` binary, which make the client library available to people and scripts.
 //!
-//! Results go to the standard output, as a table or, with `--json`, as JSON. Errors go to the standard error, and the exit code
+//! Results go to the standard output, as text or, with `--json`, as JSON. Errors go to the standard error, and the exit code
 //! shows the kind of error. `aspen` remembers which cluster answers at each address ([`KnownClusters`]), so that it notices if
 //! another cluster answers there later.
 
@@ -87,8 +87,8 @@ async fn run_command(mut cli: Cli, known: Option<KnownClusters>, mut terminal: T
     if json {
         terminal.colours = Colours::OF_JSON;
     }
-    // With `--json`, the standard error must hold at most one JSON document. So the warnings are held back, and printed only if
-    // the command ends without an error.
+    // With `--json`, an error must not be preceded by a second JSON document with these warnings. So they are held back, and
+    // printed to the standard error only if the command ends without an error.
     let ignored_user = password::ignored_user_warning(&cli.globals).filter(|_| cli.command.logs_in());
     let warnings: Vec<_> = ignored_user.into_iter().chain(mistakes::find(&cli.command)).collect();
     if !json {

@@ -4,7 +4,7 @@
 //!
 //! # Invariants
 //!
-//! The node's token is sent only to the node's own port or socket.
+//! The node's token is sent only to the node's own port or socket, or to an `https://` URL that the node advertises.
 
 use std::env;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};

@@ -26,9 +26,8 @@ use super::signals::{Caught, Signals};
 /// processes takes a moment.
 const KILL_MARGIN: Duration = Duration::from_millis(100);
 
-/// If lease renewals keep failing, the user's command gets SIGTERM some time before the lease can expire. That lead time is at
-/// most the lease's time to live divided by this number. The rest of the time to live is left for renewal attempts, which may
-/// have to wait for a leader election.
+/// If lease renewals keep failing, the user's command gets SIGTERM at most TTL/N before the lease can expire, where N is this
+/// number. The rest of the TTL is left for renewal attempts, which may have to wait for a leader election.
 const STOP_PART_OF_TTL: u32 = 4;
 
 /// Timeout for releasing a lock after a signal. It is long enough for the client to move on from an unresponsive member, and for

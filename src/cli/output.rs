@@ -3,7 +3,8 @@
 //! # Invariants
 //!
 //! - Results are escaped here if they go to a terminal. A pipe gets them unchanged.
-//! - The standard error is always escaped, because it often ends up in a log. Errors and notes contain no passwords.
+//! - Errors and notes are always escaped, because the standard error often ends up in a log. Passwords in them are hidden,
+//!   except by `note_with_keys`.
 
 use std::io::{self, Read, Write};
 
@@ -187,7 +188,7 @@ pub(super) fn readable(bytes: &[u8]) -> String {
     }
 }
 
-/// Like [`readable`], but truncates the text to the width of a table's column.
+/// Like [`readable`], but truncates the text after `CELL_MAX_CHARS` characters, for a table cell.
 pub(super) fn cell(bytes: &[u8]) -> String {
     let text = readable(bytes);
     match text.char_indices().nth(CELL_MAX_CHARS) {

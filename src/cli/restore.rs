@@ -1,4 +1,4 @@
-//! `aspen restore`: replaces all keys and leases of a cluster with those of a backup, and adds the backup's users.
+//! `aspen restore`: replaces all keys and leases of a cluster with those of a backup. It can also add the backup's users.
 //!
 //! The backup file is read twice: once to verify it before anything is sent, and once to send it. The cluster stages the upload,
 //! and applies it only when it is complete and its checksums match. With `--prefix`, `--key` or `--match`, the module

@@ -90,7 +90,8 @@ impl Shell {
     }
 
     /// Reads the user's password if needed, and prints the shell's greeting: which cluster and node answer, or why none does. An
-    /// unreachable cluster is not an error. This fails only if the flags or the password are such that no command could work.
+    /// unreachable cluster is not an error. Unusable flags or a wrong password are errors, because no command could work with
+    /// them.
     async fn greet(
         &mut self,
         known: Option<KnownClusters>,

@@ -1,6 +1,7 @@
 //! Parses this process's command line, and reports usage errors.
 //!
-//! An error message never repeats a join ticket or a password that was typed in the wrong place, because both are secrets.
+//! An error message may quote an argument that was typed in the wrong place. Join tickets and the passwords in addresses are
+//! hidden in it, because they are secrets.
 
 use std::ffi::OsString;
 use std::io::{self, Write};

@@ -1,7 +1,7 @@
 //! `aspen wait-ready`: polls a node until it is ready.
 //!
-//! A node under systemd answers on a Unix socket with one line: `ready`, or why it is not ready. Any other node is
-//! polled at `/readyz`.
+//! A node under systemd answers on a Unix socket with one line: `ready`, or why it is not ready. Other nodes, and nodes whose
+//! address the user gives, are polled at `/readyz`.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -116,6 +116,7 @@ struct Watcher<'a, 't> {
 
 impl Watcher<'_, '_> {
     /// Implements `aspen watch` without `--sync`: prints each change to the watched keys, or runs the user's command for it.
+    /// With `--per-revision`, the command runs only for the last change of each revision.
     async fn follow(&mut self) -> Result<Exit, CliError> {
         let args = self.args;
         let mut from = args.from.map(Revision);

@@ -98,8 +98,8 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn remove_peer(&self, node_id: NodeId) -> Result<PeersForm, ClientError> {
-        // This request is never retried. If the first attempt took effect, a retry would be refused, because the node no longer
-        // knows the peer.
+        // Do not retry after an attempt that may have taken effect. If it did, the retry would be refused, because the node no
+        // longer knows the peer.
         let call = self.call(Method::DELETE, format!("/peers/{node_id}"), Bytes::new(), Repeat::Never);
         self.send(Call { effect: Effect::Change, probes_first: false, ..call }).await
     }
@@ -146,7 +146,8 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn revoke_ticket(&self, id: TicketId) -> Result<(), ClientError> {
-        // This request is never retried. If the first attempt took effect, a retry would fail because the ticket no longer exists.
+        // Do not retry after an attempt that may have taken effect. If it did, the retry would fail, because the ticket no
+        // longer exists.
         let path = format!("/tickets/{id}");
         let call = self.call(Method::DELETE, path, Bytes::new(), Repeat::Never);
         let RevokedForm { .. } = self.send(Call { effect: Effect::Change, ..call }).await?;

@@ -1,7 +1,7 @@
 //! Pins a client to one cluster.
 //!
-//! A node that lost its data directory may have bootstrapped a second, empty cluster at its old address. So the client
-//! names its cluster in every request, and rejects responses from any other cluster.
+//! A node that lost its data directory may have bootstrapped a second, empty cluster at its old address. So once the client
+//! knows its cluster's ID, it sends that ID with its requests, and rejects responses from any other cluster.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,7 +16,7 @@ use crate::cluster_header::ClusterHeader;
 use crate::error::ClusterMismatch;
 
 /// Timeout for saving the cluster's ID to disk, for later processes that use the same addresses. If the ID is not saved, the
-/// next process accepts any cluster.
+/// next process may accept another cluster.
 const REMEMBER_TIMEOUT_MS: u64 = 1_000;
 
 /// The one cluster whose responses this client accepts. Once set, it never changes. It is the first of these that exists:
@@ -98,7 +98,7 @@ impl PinnedCluster {
 
     /// Saves the pinned cluster's ID to disk for later processes. It does nothing until that cluster has answered, and tries
     /// only once. The ID is saved for all of the client's addresses, because the caller gave them as those of one cluster. If
-    /// saving fails, requests still succeed, but the next process accepts any cluster.
+    /// saving fails, requests still succeed, but the next process may accept another cluster.
     pub(super) async fn remember(&self) {
         let (Some(memory), Some(cluster_id)) = (&self.memory, self.id()) else { return };
         if !memory.has_answered.load(Ordering::Relaxed)

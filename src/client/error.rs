@@ -49,15 +49,15 @@ pub enum Effect {
 /// Why a call failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ClientError {
-    /// A node refused the request, or could not serve it before the timeout. Nothing was changed, unless
-    /// `outcome_unknown` is set.
+    /// A node refused the request, or could not serve it before the timeout. `outcome_unknown` says whether the request may
+    /// still have taken effect.
     #[error("{}{}", .error.message, unknown_unless_stated(error, *.outcome_unknown))]
     Refused {
         /// The node's error: its code, message and advice.
         error: Box<ErrorBody>,
         /// The address of the node that returned the error.
         address: Address,
-        /// What an attempt of this request may have changed, or `None` if it is certain that nothing was changed.
+        /// What an attempt of this request may have changed. `None` if it has changed no keys and none of the cluster's configuration.
         outcome_unknown: Option<Effect>,
     },
     /// No node answered in time.
@@ -69,10 +69,11 @@ pub enum ClientError {
         waited_ms: u64,
         /// Why the last attempt failed.
         reason: String,
-        /// What an attempt of this request may have changed, or `None` if it is certain that nothing was changed.
+        /// What an attempt of this request may have changed. `None` if it has changed no keys and none of the cluster's configuration.
         outcome_unknown: Option<Effect>,
     },
-    /// The response cannot be parsed. The server is not an Aspen node, or runs a newer version.
+    /// The response cannot be parsed. For example, it comes from a proxy or another server that is not an Aspen node, or from a
+    /// node of a newer version.
     #[error("invalid response from {address} (status {status}): {reason}{}", unknown(*.outcome_unknown))]
     NotUnderstood {
         /// The address that answered.
@@ -81,10 +82,10 @@ pub enum ClientError {
         status: u16,
         /// The reason why the answer is not understood.
         reason: String,
-        /// What the request may have changed, or `None` if it is certain that nothing was changed.
+        /// What the request may have changed. `None` if it has changed no keys and none of the cluster's configuration.
         outcome_unknown: Option<Effect>,
     },
-    /// All nodes that answered belong to a cluster other than the client's.
+    /// A node of another cluster answered, and no node of the client's cluster served the request.
     #[error(
         "{address} belongs to cluster {found}, but {}{asked}{}{}{}",
         if *.is_remembered { "previously belonged to cluster " } else { "this client expects cluster " },
@@ -93,7 +94,7 @@ pub enum ClientError {
         unknown_in_either(*.outcome_unknown)
     )]
     OtherCluster {
-        /// The address of the last such node.
+        /// The address of the node that belongs to the other cluster.
         address: Address,
         /// The client's cluster.
         asked: ClusterId,
@@ -103,10 +104,11 @@ pub enum ClientError {
         is_remembered: bool,
         /// If one of the client's other addresses did not answer at all, the reason why.
         elsewhere: Option<String>,
-        /// What the request may have changed, in either of the two clusters. `None` if it is certain that nothing was changed.
+        /// What the request may have changed, in either of the two clusters. `None` if it has changed no keys and none of the
+        /// cluster's configuration.
         outcome_unknown: Option<Effect>,
     },
-    /// The client is at its limit of writes in flight, and none of them completed before the timeout.
+    /// The client is at its limit of writes in flight, and this write timed out while it waited for its turn.
     #[error(
         "this client is at its limit of {in_work} writes in flight, and none completed within {waited_ms} ms"
     )]
@@ -140,7 +142,8 @@ pub enum ClientError {
 }
 
 impl ClientError {
-    /// Whether the request may have taken effect, or may still do so.
+    /// Whether the request may have taken effect, or may still do so. This is always false for requests that change neither keys
+    /// nor the cluster's configuration, such as granting a lease or taking a snapshot.
     pub fn is_outcome_unknown(&self) -> bool {
         self.outcome_unknown().is_some()
     }

@@ -20,8 +20,9 @@ use super::{ClientError, KvClient, to_json};
 /// How many times a lease is renewed within one TTL.
 const RENEWALS_PER_TTL: u32 = 3;
 
-/// Maximum number of concurrent attempts at one lease renewal. A load balancer may send several attempts to the same failed
-/// member, so more may be needed to reach a working one. Each renewal costs a node little.
+/// A lease renewal that gets no answer is sent to the same addresses again, until at least this many attempts have started. A
+/// load balancer may send several attempts to the same failed member, so more may be needed to reach a working one. Each renewal
+/// costs a node little.
 const RENEWAL_ATTEMPTS_COUNT: usize = 5;
 
 /// Pause before the client retries a failed lease renewal, or a failed step in acquiring or monitoring a lock.
@@ -94,13 +95,13 @@ impl KvClient {
     /// Acquires the lock or leadership `name` with a new lease, and waits as long as that takes. `value` is stored in this
     /// client's key in the queue for `name`, where other clients can read it.
     ///
-    /// The wait continues through any outage, but fails if the cluster goes through a disaster recovery. The client keeps its
+    /// The wait continues through an outage, but fails if the cluster goes through a disaster recovery. The client keeps its
     /// place in the queue if its lease survives the outage, and otherwise queues again.
     ///
     /// # Errors
     ///
-    /// See [`ClientError`]. An outage is an error only if the cluster has never served this client, because the client's
-    /// addresses may then be wrong.
+    /// See [`ClientError`]. An outage is an error only if this call has no lease yet and the client has never seen a revision,
+    /// because the client's addresses may then be wrong.
     pub async fn hold(
         &self,
         name: impl Into<Bytes>,
@@ -291,8 +292,8 @@ impl Held {
         self.ends_at
     }
 
-    /// Keeps renewing the lease, and returns only when the lock is lost: either renewal has failed, or the lock's key was
-    /// deleted. The returned error says which. The future can be dropped at any time.
+    /// Keeps renewing the lease, and returns only when the lock is lost: a renewal has failed, the lock's key was deleted, or
+    /// the cluster went through a disaster recovery. The returned error says which. The future can be dropped at any time.
     pub async fn lost(&mut self) -> ClientError {
         self.lost_but_for(Duration::ZERO).await
     }

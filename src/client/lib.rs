@@ -1,18 +1,19 @@
 //! The client library: a cluster's key-value store over HTTP.
 //!
-//! A [`KvClient`] knows the addresses of some members. It asks the member that answered last, fails over to the others,
-//! and follows a node's hint to the leader. A read or a renewal also goes to the next member after a second without an
-//! answer. Every write carries a session and a sequence number, so the cluster applies it once however often it is
-//! sent. If the client cannot learn whether a write took effect, the error says so
+//! A [`KvClient`] knows the addresses of some members. It asks the member that answered last, fails over to the others, and
+//! follows a node's hint to the leader. A read or a lease renewal also goes to the next member after a second without an answer.
+//! Puts, deletes and transactions that write carry a session and a sequence number, so the cluster applies each once however
+//! often it is sent. If the client cannot learn whether such a write took effect, the error says so
 //! ([`ClientError::is_outcome_unknown`]).
 //!
-//! A client uses one cluster for its whole life: the one that it was given ([`KvClientBuilder::cluster_id`]) or
-//! remembers ([`KvClientBuilder::known_clusters`]), or else the one that answers first. It skips nodes of any other
-//! cluster, such as a node that lost its data directory and bootstrapped a new cluster.
+//! A client uses one cluster for its whole life: the one that it was given ([`KvClientBuilder::cluster_id`]) or remembers
+//! ([`KvClientBuilder::known_clusters`]), or else the one that answers first. It skips nodes of any other cluster, such as a
+//! node that lost its data directory and bootstrapped a new cluster.
 //!
 //! # Invariants
-//! Every call ends within the client's timeout. A client has at most `SESSION_SLOTS_MAX_COUNT` writes in flight. Its clones
-//! share that limit, the connections and the sessions.
+//!
+//! - Each request, including its retries, ends within a timeout. Waiting for a lock or for a watched key to change has no time limit.
+//! - A client has at most `SESSION_SLOTS_MAX_COUNT` writes in flight. Its clones share that limit, the connections and the sessions.
 
 mod access;
 mod address;
@@ -78,10 +79,10 @@ use aspen_model::{
     ResponseOp, Revision, TxnRequest, limits, next_key, signed,
 };
 
-/// Timeout for a read or a write, including retries.
+/// Default timeout for a read or a write, including retries.
 const TIMEOUT_MS: u64 = 20_000;
 
-/// Timeout, including retries, for an operation that waits for other nodes, such as adding a learner.
+/// Default timeout, including retries, for an operation that waits for other nodes, such as adding a learner.
 const SLOW_TIMEOUT_MS: u64 = 45_000;
 
 /// Timeout for one attempt of an operation that waits for other nodes. It is longer than the node's own timeout, so that the
@@ -180,7 +181,7 @@ impl KvClientBuilder {
         self
     }
 
-    /// Sends this bearer token with each request.
+    /// Sends this bearer token with requests. If the client logs in as a user, the login's token is sent instead.
     pub fn token(mut self, token: HttpToken) -> Self {
         self.token = Some(token);
         self
@@ -204,7 +205,7 @@ impl KvClientBuilder {
         self
     }
 
-    /// Sets the timeout of every call, including retries.
+    /// Sets the timeout of a request, including its retries. It does not limit the wait for a lock or for a watched key to change.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
         self

@@ -3,7 +3,7 @@
 //! # Invariants
 //!
 //! An attempt ends at its own timeout or at the deadline of the whole call, whichever comes first. A reply has at most
-//! `REPLY_MAX_BYTES` bytes.
+//! `REPLY_MAX_BYTES` bytes. These limits do not apply to a body that the caller streams.
 
 mod bearer;
 mod connections;
@@ -94,8 +94,8 @@ pub(super) struct Call {
     pub(super) path: Path,
     pub(super) body: Bytes,
     pub(super) repeat: Repeat,
-    /// Limits the concurrent attempts of a [`Repeat::Concurrently`] request. If every address has been asked and none has
-    /// answered yet, the client asks them again, until it has made this many attempts.
+    /// For a [`Repeat::Concurrently`] request: if every address has been asked and the answer is still missing, the client asks
+    /// them all again, unless it has already started this many attempts in the current round.
     pub(super) attempts_count: usize,
     /// The kind of change that the request makes. If the request's outcome is unknown, the error reports that this change may
     /// have happened.

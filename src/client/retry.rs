@@ -1,7 +1,7 @@
 //! Classifies the outcome of one attempt to send a request, and decides whether to retry.
 //!
-//! For a write, the main question is whether it may have taken effect. A write has certainly not taken effect if no node
-//! received it, or if the node that answered says so. In every other case, it may have.
+//! For a write, the main question is whether it may have taken effect. It has not if no node received it, or if the response is
+//! a definite refusal. In every other case, it may have.
 
 use aspen_model::json::{ErrorBody, ErrorForm, OTHER_CLUSTER};
 use bytes::Bytes;
@@ -28,7 +28,7 @@ pub(super) enum Attempt {
     Opened(Incoming),
     /// No node received the request.
     NotSent { reason: String },
-    /// The request was sent, but no complete response came back.
+    /// The request may have been sent, but no complete response came back.
     NoAnswer { reason: String },
 }
 

@@ -147,7 +147,8 @@ pub fn identity(
 /// its dates and constraints.
 ///
 /// # Errors
-/// If the file cannot be read, or a certificate in it is malformed.
+///
+/// If the file cannot be read, has a malformed certificate, or has no certificate.
 pub fn read_authorities(path: &Path) -> Result<RootCertStore, TlsFileError> {
     let mut authorities = RootCertStore::empty();
     for certificate in read_certificates(path)? {

@@ -70,10 +70,12 @@ impl HttpToken {
         }
     }
 
-    /// Reads a token from the file's first line that is not a comment. Later lines are ignored: while a node's token is being
-    /// rotated, its file holds a second token.
+    /// Reads a token from the file's first line that is not a comment. If that yields no valid token, tries the first non-empty
+    /// line, because a token may begin with `#`. Later lines are ignored: while a node's token is being rotated, its file holds
+    /// a second token.
     ///
     /// # Errors
+    ///
     /// The errors of reading the file, and of [`HttpToken::new`].
     pub fn read(path: &Path) -> Result<Self, HttpTokenError> {
         let unreadable = |source| HttpTokenError::Unreadable { path: path.to_owned(), source };

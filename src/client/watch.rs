@@ -71,7 +71,7 @@ impl KvClient {
     ///
     /// # Errors
     ///
-    /// [`ClientError::Form`] for any other kind of range.
+    /// `ClientError::Invalid` for any other kind of range.
     pub fn watch(&self, range: &KeyRange, from: Option<Revision>) -> Result<Watch, ClientError> {
         let mut path = "/watch?encoding=base64".to_owned();
         // Percent-encode `+`, `/` and `=`, which base64 uses and which have a special meaning in a URL query.
@@ -128,8 +128,9 @@ impl Watch {
     ///
     /// # Errors
     ///
-    /// Fails if compaction has removed changes that the watch has not yet returned, or if no member with a leader answers within
-    /// the client's timeout. After an outage, another call resumes without missing a change.
+    /// Fails if a member refuses the watch, for example because compaction has removed changes that the watch has not yet
+    /// returned. Also fails if an event cannot be decoded, or if no member with a leader answers within the client's timeout.
+    /// After an outage, another call resumes without missing a change.
     pub async fn next(&mut self) -> Result<Changes, ClientError> {
         self.next_reporting(|| {}).await
     }
@@ -215,8 +216,8 @@ impl Watch {
             path += &format!("&from={}", seen.next());
         }
         let call = self.client.call(Method::GET, path, Bytes::new(), Repeat::Concurrently);
-        // Ask the member to refuse the watch if it has no leader, except for a new watch on a client with only one address. Even
-        // without a leader, that one member can send the history that it has.
+        // Ask a member that has no leader to refuse the watch. The exception is a new watch on a client with only one address:
+        // even without a leader, that one member can send the history that it has.
         let needs_leader = self.has_begun || self.client.inner.http.has_several_addresses();
         self.client.inner.http.open(&Call { needs_leader, ..call }).await
     }

@@ -6,7 +6,7 @@
 //! # Invariants
 //! - Each call runs in a task of its own, so a slow call delays no other. A call continues when its caller gives up.
 //! - At most `CALLS_MAX_COUNT` operations and as many leader calls run at a time; further ones are refused at once. Requests for
-//!   a report never wait, and are never refused.
+//!   a report are exempt from these limits, and do not wait for other calls.
 //! - Every call has a timeout. If a call was sent and not answered, its outcome is reported as unknown.
 
 use std::sync::{Arc, Mutex};
@@ -176,7 +176,7 @@ impl ControlRef {
     ///
     /// # Errors
     ///
-    /// The node's refusal, or [`KvError::OutcomeUnknown`].
+    /// The node's refusal, `KvError::Stopping` if nothing was sent, or [`KvError::OutcomeUnknown`] if no readable answer arrives.
     pub async fn init(&self, timeout: Duration) -> Result<ClusterStatus, ClusterError> {
         let began = Instant::now();
         match self.call(ControlMessage::Init, timeout).await {

@@ -1,8 +1,9 @@
 //! Sends calls from one node to the control actor of any member.
 //!
 //! # Invariants
-//! A call never opens a connection. If there is no session with the member, the call fails at once, and its error says that
-//! nothing was sent.
+//! A call to a control actor never opens a connection. If there is no session with the member, the call fails at once, and its
+//! error says that nothing was sent. Members on release 0.1.1 have no control actor, and are called through the `legacy` module
+//! instead.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,7 +2,8 @@
 //! of the node's services.
 //!
 //! # Invariants
-//! Every operation ends at least `AGENT_ANSWER_MARGIN_MS` before its caller's timeout.
+//! The agent waits for an operation only until `AGENT_ANSWER_MARGIN_MS` before the caller's timeout, and then answers. The work
+//! itself, such as a defragmentation, may continue.
 
 use std::time::Duration;
 
@@ -32,7 +33,7 @@ const AGENT_CALL_TIMEOUT_MS: u64 = 5_000;
 /// Timeout for a request whose duration grows with the data: a snapshot or a defragmentation.
 const AGENT_SLOW_CALL_TIMEOUT_MS: u64 = 30_000;
 
-/// A node ends an operation this long before the caller's timeout, so that its answer still reaches the caller in time.
+/// A node stops waiting for an operation this long before the caller's timeout, so that its answer still reaches the caller in time.
 const AGENT_ANSWER_MARGIN_MS: u64 = 1_000;
 
 const _: () = assert!(AGENT_REPORT_TIMEOUT_MS < 1_000);

@@ -5,7 +5,7 @@
 //! module passes both kinds of call to the control actor.
 //!
 //! # Invariants
-//! - Two members that both have a node server do not use this module.
+//! - Two members that both have a node server do not use the legacy protocol with each other.
 //! - A request has at most [`REQUEST_MAX_BYTES`], an answer at most [`ANSWER_MAX_BYTES`].
 
 use std::time::{Duration, Instant};

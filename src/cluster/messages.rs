@@ -26,7 +26,8 @@ pub enum ControlMessage {
     /// Return a report on the node, or run an operation on it, such as a snapshot.
     #[rpc]
     Agent(Json<AgentRequest>, RpcReplyPort<Json<AgentAnswer>>),
-    /// Change the membership, the join tickets or the leader. Only the leader accepts this call.
+    /// Serve an administrative request, such as a change of the membership, the join tickets or the leader. Only the leader
+    /// accepts this call.
     #[rpc]
     Leader(Json<LeaderCall>, RpcReplyPort<Json<LeaderAnswer>>),
     /// Bootstrap a cluster whose only member is the receiving node.

@@ -5,8 +5,8 @@
 //!
 //! # Invariants
 //!
-//! Only the leader polls, and it polls slowly unless another voter has a higher priority. A cluster with a single voter does no
-//! polling.
+//! Only the leader polls. It polls slowly unless a transfer may be due, for example because another voter has a higher priority.
+//! A cluster with a single voter does no polling.
 
 mod policy;
 
@@ -39,8 +39,8 @@ const REPORT_MAX_AGE_MS: u64 = 100;
 // polls may be only half of `POLL_INTERVAL_MS` apart, because the timer can fire early.
 const _: () = assert!(REPORT_MAX_AGE_MS < POLL_INTERVAL_MS / 2);
 
-/// While this node is the leader, transfers the leadership to a voter with a higher `leader_priority` whenever one is fit to
-/// lead. Runs until the future is dropped.
+/// While this node is the leader, transfers the leadership to a voter with a higher `leader_priority`, once that voter has been
+/// fit to lead for long enough. Runs until the future is dropped.
 pub fn keep<'a>(raft: &'a RaftHandle, services: &'a Services) -> BoxFuture<'a, ()> {
     Box::pin(async move {
         let mut policy = Policy::default();

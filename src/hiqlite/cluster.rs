@@ -78,8 +78,8 @@ impl HiqliteCluster {
         Ok(self.leader(deadline).await?.1.membership())
     }
 
-    /// Waits until the Hiqlite node at `addr` answers and accepts the API secret, for at most `REQUEST_TIMEOUT_MS`. Fails at
-    /// once if the secret is rejected. The wait is needed because a starting node opens its ports last.
+    /// Waits until the Hiqlite node at `addr` answers and accepts the API secret. Stops retrying after `REQUEST_TIMEOUT_MS`, and
+    /// fails at once if the secret is rejected. The wait is needed because a starting node opens its ports last.
     async fn await_answer(&self, addr: &str) -> Result<(), CallError> {
         let until = Instant::now() + Duration::from_millis(limits::REQUEST_TIMEOUT_MS);
         let timeout = Duration::from_millis(PING_TIMEOUT_MS);

@@ -7,8 +7,8 @@
 //!
 //! # Invariants
 //!
-//! * Each read and write ends within [`aspen_model::limits::REQUEST_TIMEOUT_MS`], and each membership change within
-//!   [`aspen_model::limits::MEMBERSHIP_TIMEOUT_MS`], whatever Hiqlite does meanwhile.
+//! * A read or write waits for Hiqlite for at most [`aspen_model::limits::REQUEST_TIMEOUT_MS`], and a membership change for at
+//!   most [`aspen_model::limits::MEMBERSHIP_TIMEOUT_MS`], whatever Hiqlite does meanwhile.
 //! * A write is one SQL statement, so it is applied completely or not at all.
 //! * Keys and values are passed as parameters, and are never part of a statement's text.
 

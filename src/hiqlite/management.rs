@@ -53,8 +53,8 @@ pub enum CallError {
         /// The underlying error.
         reason: String,
     },
-    /// The node accepted the connection, but closed it without an answer. Either the node is exiting, or only
-    /// one of the two sides uses TLS.
+    /// The connection broke before the node had answered. This happens, for example, if the node is exiting, or if only one of
+    /// the two sides uses TLS.
     #[error("the Hiqlite node at {addr} closed the {scheme} connection without a response: {reason}")]
     BrokenOff {
         /// The node's API address.

@@ -1,8 +1,8 @@
 //! Serves reads and writes from Hiqlite.
 //!
-//! A write that only puts keys is sent at once. Any other write first reads the keys that it depends on, and
-//! computes its outcome from them. It is then sent with the condition that these keys are unchanged, and
-//! starts over if they have changed. In both cases, the write is one SQL statement.
+//! A write that only puts keys and has no comparisons is sent at once. Any other write first reads the keys that it depends on,
+//! and computes its outcome from them. If it changes anything, it is then sent with the condition that these keys are unchanged,
+//! and starts over if they have changed. In both cases, the write is one SQL statement.
 
 use std::sync::Arc;
 use std::time::Duration;

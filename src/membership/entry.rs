@@ -97,7 +97,8 @@ pub struct Entry {
     phase: Phase,
 }
 
-/// The phase of the process's startup. Each phase begins with the `Event` of the same name, even if earlier phases were skipped.
+/// The phase of the process's startup. Each phase after `Idle` begins with the `Event` of the same name, even if earlier phases
+/// were skipped.
 enum Phase {
     Idle,
     Booted(Box<Repair>),
@@ -138,8 +139,8 @@ impl Entry {
         self.cx.state
     }
 
-    /// Returns what this node answers when another node polls its host name before it has a node ID. The answer says whether
-    /// this node may bootstrap a cluster. `None` means that such polls are rejected.
+    /// Returns this node's answer to a poll of its host name, while this node has no node ID yet. The answer says whether this
+    /// node may bootstrap a cluster. `None` means that such polls are rejected.
     pub fn affiliation(&self) -> Option<Affiliation> {
         match &self.phase {
             Phase::Opened(newcomer) => newcomer.affiliation(&self.cx),

@@ -134,7 +134,7 @@ impl KnownNodes {
     }
 
     /// Returns the public key of the declared peer `node_id`, if that peer is neither a member nor in the setting `peers`. Only
-    /// such a peer stops being admitted after [`Self::forget`].
+    /// such a peer can be removed permanently with [`Self::forget`].
     pub fn removable(&self, node_id: NodeId) -> Option<PublicKey> {
         let key = self.declared.get(&node_id)?.public_key;
         (!self.is_member(&key) && !self.configured.contains(&key)).then_some(key)
@@ -194,9 +194,12 @@ impl KnownNodes {
         self.undeclare(declared.filter(|key| new.contains(key)).collect())
     }
 
-    /// Adopts `members`, a membership that the member `by` has reported, if it is newer than all known memberships. Returns
-    /// whether it was adopted. A node that knows no membership yet also accepts reports from its declared peers, because it has
-    /// no other source.
+    /// Adopts `members`, a membership that the member `by` has reported, if it is newer than both the one in this node's log and
+    /// the last adopted report. Returns whether it was adopted. A node that knows no membership yet also accepts reports from
+    /// its declared peers, because it has no other source.
+    ///
+    /// Otherwise, the report may still replace `lost`, the member list that this node once signed but that its log lacks. For
+    /// that, `by` must be on that list, and the report must be newer than that list.
     pub fn vouched(&mut self, by: NodeId, members: Members) -> bool {
         self.info(by).map(|info| info.public_key).is_some_and(|key| self.vouched_by_key(&key, members))
     }

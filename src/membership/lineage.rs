@@ -14,7 +14,8 @@
 //! - A node of another cluster affects none of these decisions.
 //! - If another node's history has gone on beyond this node's, this node does not treat that node as rolled back. It creates no
 //!   proof of that rollback, and accepts none from a peer.
-//! - A starting node neither votes, campaigns nor acknowledges entries until it has asked the other nodes whether it was rolled back.
+//! - A node that starts with a log neither votes, campaigns nor acknowledges entries until it has asked the other nodes whether
+//!   it was rolled back. A sole voter does not wait for the answers before it leads.
 
 pub mod comparison;
 mod evidence;

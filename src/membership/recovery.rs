@@ -5,7 +5,8 @@
 //! drives these steps.
 //!
 //! # Invariants
-//! - Only a notice from a member's key can stop a node, or make it serve again.
+//!
+//! - A notice can stop a node, or make it serve again, only if it comes from a member's key.
 //! - A stopped node changes none of its data.
 
 mod decision;

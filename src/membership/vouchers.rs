@@ -90,7 +90,7 @@ impl Collection {
 }
 
 /// Answers a member's request for vouchers. Returns a new voucher, in which this node (`own`) signs the membership in its log,
-/// followed by the `kept` ones.
+/// followed by the `kept` ones. Returns only `kept` if this node has no cluster ID or no membership yet.
 pub fn issue(
     own: (NodeId, PublicKey),
     cluster_id: Option<ClusterId>,

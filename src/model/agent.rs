@@ -126,8 +126,8 @@ pub struct NodeVitals {
     pub clock_ms: u64,
     /// The moving average of its log's fsync time, in microseconds; absent before the first fsync.
     pub fsync_us: Option<u64>,
-    /// How far the node's applied state lags behind the leader, in milliseconds. This is the time from when the state was last
-    /// known to be current until a majority last confirmed the leader, as far as the node has heard.
+    /// How far the node's applied state lags behind the leader, in milliseconds. The lag starts when the state was last known to
+    /// be current. It ends when a majority last confirmed the leader, as far as the node has heard.
     #[serde(default)]
     pub lag_ms: u64,
     /// What the node's settings say about its machine and the cluster's intended members. Absent if the node runs an older version.

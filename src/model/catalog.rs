@@ -23,7 +23,7 @@ impl BackupCatalog {
     ///
     /// # Errors
     ///
-    /// A message that names the first entry at fault.
+    /// A message that there are too many leases, or one that names the first invalid entry.
     pub fn validate(&self) -> Result<(), String> {
         let (count, max_count) = (self.leases.len() as u64, limits::LEASES_MAX_COUNT);
         if count > max_count {

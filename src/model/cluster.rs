@@ -124,8 +124,8 @@ pub struct DiskStatus {
     pub state: DiskState,
     /// Bytes that are free on the data directory's file system; absent if the data is in memory.
     pub free_bytes: Option<u64>,
-    /// Bytes of disk space that the node keeps free as a reserve. Writes that add data are refused below this amount. Absent if
-    /// the data is in memory.
+    /// Bytes of disk space that the node keeps free as a reserve. If less than this is free, writes that add data are refused.
+    /// Absent if the data is in memory.
     pub reserve_bytes: Option<u64>,
     /// How long the current disk sync has been running, in milliseconds; 0 if no sync is in progress.
     pub sync_ms: u64,
@@ -187,8 +187,7 @@ pub struct MemberProgress {
 /// The facts about the cluster that only its leader knows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaderView {
-    /// The log index that a node must have applied to hold every write that was acknowledged up to the leader's last
-    /// confirmation by a majority.
+    /// A node that has applied this log index holds every write that was acknowledged before a majority last confirmed the leader.
     pub applied_index: u64,
     /// Time since a majority of the voters last confirmed the leader.
     pub confirmed_ago: Duration,
@@ -244,8 +243,8 @@ pub struct ClusterStatus {
 /// A change to who belongs to the cluster and who votes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MembershipChange {
-    /// The voters after the change. Each must be a member already, and a voter that is not listed becomes a
-    /// learner. If it is absent, the current voters stay, except those in `remove`.
+    /// The new set of voters, to which `promote` and `remove` are then applied. Each must be a member already, and a voter that
+    /// is not listed becomes a learner. If this field is absent, the current voters are used.
     pub voters: Option<BTreeSet<NodeId>>,
     /// Members to promote to voters. They are added to the set in `voters`, or to the current voters if `voters` is absent.
     pub promote: BTreeSet<NodeId>,

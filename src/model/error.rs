@@ -81,8 +81,8 @@ pub enum KvError {
         "the session is unknown, and sessions up to revision {forgotten} have expired: this write may already have been applied"
     )]
     SessionExpired {
-        /// The revision up to which sessions have expired. A write in an unknown session is accepted as new only if its `since`,
-        /// a revision that the client saw before first sending it, is at least this.
+        /// The revision up to which sessions have expired. A write in an unknown session is accepted as new only if its `since`
+        /// is at least this revision. `since` is a revision that the client saw before it first sent the write.
         forgotten: Revision,
     },
     /// The requested revision has been compacted.

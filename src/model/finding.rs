@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 pub enum Severity {
     /// The cluster cannot serve, or its data is in doubt.
     Critical,
-    /// The cluster tolerates fewer failures than it should.
+    /// The cluster needs attention, for example because it tolerates fewer failures than it should.
     Warning,
     /// The finding does not affect which failures the cluster survives.
     Note,

@@ -22,8 +22,8 @@ pub const ENTRY_MAX_BYTES: usize = REQUEST_CEILING_BYTES + 64 * 1024;
 pub const TXN_OPS_CEILING_COUNT: usize = 65_536;
 
 /// The most comparisons and operations in a transaction, including its nested transactions. The limit ensures that the
-/// transaction's reply fits into one message between nodes. A request within the default size limit is too small to reach this
-/// count.
+/// transaction's reply fits into one message between nodes. Within the default size limit, a request can exceed this count only
+/// if its comparisons and operations average less than 6 bytes each.
 pub const TXN_NESTED_OPS_CEILING_COUNT: usize = 262_144;
 
 /// The deepest allowed nesting of transactions. The protobuf decoder accepts 100 levels of nested messages, and a log entry or a
@@ -92,8 +92,9 @@ pub const KV_OVERHEAD_BYTES: usize = 64;
 /// The most keys in one page of a range read.
 pub const RANGE_MAX_KEYS: usize = 10_000;
 
-/// The most bytes of keys and values in one page of a range reply. The limit keeps each read short, because the database cannot
-/// reuse freed space in its file while a read transaction is open.
+/// The size limit for the keys and values in one page of a range reply. A page's first key is included even if it alone exceeds
+/// the limit. The limit keeps each read short, because the database cannot reuse freed space in its file while a read
+/// transaction is open.
 pub const RANGE_MAX_BYTES: usize = 4 * 1024 * 1024;
 
 /// The most rows that a write transaction may scan to read ranges at older revisions. Each key in a range counts as a row, and
@@ -129,11 +130,12 @@ pub const JOIN_TICKET_TTL_MAX_S: u64 = 31 * 24 * 60 * 60;
 /// The most nodes that can join the cluster with one join ticket.
 pub const JOIN_TICKET_USES_MAX_COUNT: u32 = 1_000;
 
-/// The most bytes of entries in one read of the log, or in one append-entries message. This is well below the 16 MiB limit on a
-/// message of the wire protocol.
+/// The size limit for a batch of entries in one read of the log, or in one append-entries message. A single larger entry forms a
+/// batch of its own. This is well below the 16 MiB limit on a message of the wire protocol.
 pub const APPEND_BATCH_MAX_BYTES: usize = 4 * 1024 * 1024;
 
-/// The timeout of a read or a write inside the cluster, including any wait for an election.
+/// The timeout of a read or a write inside the cluster, including any wait for an election. A write that may delete many keys
+/// gets `LARGE_DELETE_TIMEOUT_MS` instead.
 pub const REQUEST_TIMEOUT_MS: u64 = 5_000;
 
 /// The timeout for a write that may delete many keys, counted from when the write reaches the leader. It is long because
@@ -147,8 +149,8 @@ pub const CLIENT_ATTEMPT_TIMEOUT_MS: u64 = 7_000;
 /// The timeout for a membership change, including the wait for a learner to catch up.
 pub const MEMBERSHIP_TIMEOUT_MS: u64 = 30_000;
 
-/// The overall timeout of an HTTP request. It is longer than the cluster's internal timeouts, so that a client gets the error of
-/// an internal timeout before this one expires.
+/// The overall timeout of an HTTP request. It is longer than the cluster's timeouts for reads, writes and membership changes, so
+/// that a client gets the error of such a timeout before this one expires.
 pub const HTTP_REQUEST_TIMEOUT_MS: u64 = 35_000;
 
 /// The timeout for receiving the complete head of an HTTP request, and also the idle timeout of a connection. It is needed

@@ -85,8 +85,8 @@ impl KeyRange {
         }
     }
 
-    /// Checks that `key` is not empty, and that neither `key` nor `range_end` exceeds the key length limit. This is used for the
-    /// range of a permission, for example.
+    /// Checks that `key` is not empty and has at most `KEY_MAX_BYTES`. `range_end` may be one byte longer than that. This is
+    /// used for the range of a permission, for example.
     ///
     /// # Errors
     ///

@@ -85,8 +85,8 @@ impl Request {
         }
     }
 
-    /// Whether the request may delete an unlimited number of keys, even if the request itself is small. That is true of a range
-    /// delete and of a lease revocation.
+    /// Whether the request may delete many keys, even if the request itself is small. That is true of a range delete, also
+    /// inside a transaction, and of a lease revocation.
     pub fn may_delete_many(&self) -> bool {
         match &self.op {
             Some(Op::DeleteRange(delete)) => !delete.range_end.is_empty(),
@@ -98,8 +98,8 @@ impl Request {
         }
     }
 
-    /// Whether the request has an operation, and this build recognizes all of the request's enum values. The check is needed
-    /// because protobuf decoding treats an unknown value as the enum's first variant.
+    /// Whether the request has an operation and, if that is a transaction, this build recognizes all of its comparison and sort
+    /// options. The check is needed because protobuf decoding treats an unknown enum value as the enum's first variant.
     pub fn is_known(&self) -> bool {
         match &self.op {
             None => false,
@@ -117,10 +117,12 @@ impl Request {
         }
     }
 
-    /// Checks etcd's rule that a transaction must not put a key twice, or both put and delete the same key. For Aspen's own API,
-    /// this rule applies only in cluster version 1.
+    /// Checks etcd's rule that a transaction must not put a key twice, or both put and delete the same key. A nested transaction
+    /// may still delete a key that an earlier nested transaction puts. For Aspen's own API, this rule applies only in cluster
+    /// version 1.
     ///
     /// # Errors
+    ///
     /// [`KvError::DuplicateKey`].
     pub fn ensure_distinct_keys(&self) -> Result<(), KvError> {
         let Some(Op::Txn(txn)) = &self.op else { return Ok(()) };
@@ -132,7 +134,7 @@ impl Request {
     ///
     /// # Errors
     ///
-    /// If the request is malformed or exceeds one of the fixed [`limits`].
+    /// If the request is malformed, exceeds one of the fixed [`limits`], or is an admission request, which clients may not send.
     pub fn validate(&self) -> Result<(), KvError> {
         self.ensure_within(&limits::RequestLimits::CEILING)?;
         if let Some(session) = &self.session {

@@ -72,7 +72,8 @@ impl Changes {
     }
 }
 
-/// Lists the interfaces, without loopback addresses and IPv6's link-local ones. Fails if netlink sockets are not permitted.
+/// Lists the interfaces with their usable addresses. Loopback addresses, IPv6 link-local addresses and addresses that failed
+/// duplicate address detection are left out. Fails if netlink sockets are not permitted.
 pub fn list() -> io::Result<Listing> {
     let mut links = BTreeMap::new();
     let mut take = |message| match message {

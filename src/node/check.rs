@@ -1,4 +1,5 @@
-//! `--check-config`: runs a node's startup checks and reports the same errors as a real start, but has no side effects.
+//! `--check-config`: runs those of a node's startup checks that have no side effects, and reports a failed check with the same
+//! error as a real start.
 //!
 //! The check must never create, lock or change a file, or open a port, because the node may be running. It does not look for
 //! corruption in the stored data; `aspen-node verify` does that.

@@ -9,7 +9,7 @@
 //!
 //! - A configuration file is at most `CONFIG_FILE_MAX_BYTES` long.
 //! - In a loaded [`Config`], the shortest election timeout is at least twice the heartbeat interval.
-//! - An HTTP address other than loopback requires a token or client certificates.
+//! - An address other than loopback in `http_addr` or `extra_http_addrs` requires a token or client certificates.
 //! - Every number is within its range in `keys.rs`.
 
 use std::collections::BTreeMap;
@@ -85,7 +85,8 @@ const HTTP_TOKEN_CREDENTIAL: &str = "http-token";
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// The node's ID. If it is absent, the node uses the stored ID, or 1 in a new data directory.
+    /// The node's ID. An ID that the cluster assigns takes precedence. If this is absent, the node uses the stored ID, the ID
+    /// that `peers` lists for its key, or 1.
     pub node_id: Option<NodeId>,
     /// The directory for all of the node's files.
     pub data_dir: PathBuf,
@@ -114,8 +115,8 @@ pub struct Config {
     pub tls_cert: Option<PathBuf>,
     /// The file with the private key for `tls_cert`.
     pub tls_key: Option<PathBuf>,
-    /// The file with the CA certificates that client certificates are verified against. If it is set, every client must present
-    /// a certificate.
+    /// The file with the CA certificates that client certificates are verified against. If it is set, every client that connects
+    /// over TLS must present a certificate.
     pub client_ca: Option<PathBuf>,
     /// The UDP address of the iroh endpoint, on which the node accepts connections from other nodes and from `aspen connect`.
     #[serde(deserialize_with = "listen_addr::required")]
@@ -209,7 +210,8 @@ pub struct Config {
 pub enum Bootstrap {
     /// The node bootstraps a single-node cluster, unless it has peers, a join ticket or `initial_cluster`.
     Auto,
-    /// The node never bootstraps by itself. It waits for `aspen init`, or for a leader to add it.
+    /// The node never bootstraps by itself. Unless it joins with a ticket or through `initial_cluster`, it waits for `aspen
+    /// init`, or for a leader to add it.
     Manual,
     /// The node bootstraps a cluster together with the nodes in `peers`. Each of these nodes must list all the others.
     Static,
@@ -261,16 +263,19 @@ pub enum NetworkProfile {
 pub struct RaftConfig {
     /// Pause between two heartbeats of a leader.
     pub heartbeat_interval_ms: u64,
-    /// Shortest time without a message from the leader after which a follower starts an election.
+    /// The shortest election timeout. A failed election is repeated after a random time between this and `election_timeout_max_ms`.
     pub election_timeout_min_ms: u64,
-    /// The upper end of the range of election timeouts, which starts at `election_timeout_min_ms`.
+    /// The longest election timeout. A follower starts an election if it has not heard from the leader for this time, or for up
+    /// to twice as long if the leader's heartbeats were irregular.
     pub election_timeout_max_ms: u64,
     /// How long the leader delays raising the cluster version, counted from the most recent start of any member. If it is set,
     /// it replaces `rollback_window_s`.
     pub version_raised_after_ms: Option<u64>,
-    /// The number of applied log entries that triggers the next snapshot.
+    /// The number of applied log entries after which the node purges old entries. With fewer than three voters, it takes a
+    /// snapshot first. A node with a large state waits longer.
     pub snapshot_every_entries: u64,
-    /// The total size of applied requests that triggers the next snapshot.
+    /// The total size of applied requests after which the node purges old log entries, however few they are. With fewer than
+    /// three voters, a node with a large state waits longer.
     pub snapshot_every_bytes: u64,
 }
 
@@ -295,7 +300,7 @@ pub struct StorageOptions {
 pub struct KvConfig {
     /// The number of revisions that automatic compaction keeps. If it is absent, history is limited by age and size instead.
     pub history_revisions: Option<u64>,
-    /// The time for which automatic compaction keeps history. It does not apply if `history_revisions` is set.
+    /// The time for which automatic compaction keeps all history, unless a disk is short of space or `history_revisions` is set.
     pub history_min_age_s: u64,
     /// How long a restore may go without uploading data before the leader aborts it.
     pub restore_idle_timeout_s: u64,
@@ -328,7 +333,7 @@ impl KvConfig {
 pub struct Sources<'a> {
     /// The command line.
     pub flags: &'a Flags,
-    /// All environment variables. Those that begin with `ASPEN_` are settings.
+    /// All environment variables. Settings are read from those that begin with `ASPEN_`.
     pub environment: Vec<(OsString, OsString)>,
     /// Validates a `peers` entry that is a ticket: a string with a node's ID, public key and addresses. The error says why the
     /// ticket is invalid.
@@ -341,8 +346,8 @@ pub struct Loaded {
     /// The settings.
     pub config: Config,
     values: BTreeMap<&'static str, (Value, Origin)>,
-    /// The environment variables that begin with `ASPEN_` but are not settings. Each comes with the known variable that was
-    /// probably meant, if there is a similar one.
+    /// The environment variables that begin with `ASPEN_` but that Aspen does not know. Each comes with the known variable that
+    /// was probably meant, if there is a similar one.
     unknown_variables: Vec<(String, Option<String>)>,
     etcd_variables: EtcdVariables,
 }

@@ -298,9 +298,9 @@ fn create(path: &Path, sync_dir: impl Fn(&Path) -> io::Result<()>) -> Result<(),
     for dir in named.into_iter().rev() {
         let parent = disk::parent(dir);
         match sync_dir(parent) {
-            // A failed sync is an error only if this call created `dir`. An existing `dir` is synced only in case an earlier
-            // start created it and was killed before syncing. But if this process cannot sync the parent, another user must have
-            // created `dir`, so that case does not apply.
+            // A failed sync is an error only if this call created `dir`. If `dir` already existed, the sync is a precaution: an
+            // earlier start may have created it and been killed before syncing. A parent that this process cannot sync suggests
+            // that another user created `dir`, so the failure is ignored.
             Err(source) if missing.contains(&dir) => return Err(DataDirError::of(parent, source)),
             _ => {}
         }

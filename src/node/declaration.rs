@@ -46,8 +46,8 @@ impl MemberSettings {
                 healing_backoff_s: config.healing_backoff_s,
                 lost: std::mem::take(&mut own.lost),
                 // If this node's settings declare users, report that fact immediately, even before the node has compared them
-                // with the cluster's users. As long as other nodes do not know this, they could overwrite the passwords that
-                // this node declares.
+                // with the cluster's users. Until other nodes learn that this node declares users, they could overwrite those
+                // users' passwords.
                 users: own.users.take().or_else(|| (!config.users.is_empty()).then(Default::default)),
                 rollback: Some(RollbackTerms {
                     window_s: config.rollback_window_s,

@@ -1,4 +1,4 @@
-//! The fuzz targets. They cover every decoder of external bytes, and check properties that must hold for any input.
+//! The fuzz targets. They cover Aspen's decoders of external bytes, and check properties that must hold for any input.
 //!
 //! A target is a function that panics if a property does not hold. `fuzz/` feeds it generated input, and the tests feed it the
 //! files in `fuzz/corpus`. This module is compiled only for tests and fuzzing.

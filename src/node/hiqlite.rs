@@ -55,7 +55,7 @@ const SNAPSHOT_EVERY_ENTRIES: u64 = 10_000;
 const HEARTBEAT_INTERVAL_MS: u64 = 500;
 
 /// The minimum and maximum election timeout of an embedded Hiqlite node on a local network. Before a follower starts an
-/// election, it waits for the maximum plus its own timeout from this range. So three heartbeats may be lost without an election.
+/// election, it waits for the maximum plus its own timeout from this range. That wait is longer than three heartbeat intervals.
 const ELECTION_LAN_TIMEOUT_MS: (u64, u64) = (600, 1_200);
 
 /// The minimum and maximum election timeout of embedded nodes at different sites. These are Hiqlite's defaults.

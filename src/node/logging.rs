@@ -191,11 +191,12 @@ fn filter_of(filter: &str) -> Result<EnvFilter, TelemetryError> {
         .map_err(|source| TelemetryError::Filter { filter: filter.to_owned(), source })
 }
 
-/// Sets up logging for the process. `journal_stream` is `$JOURNAL_STREAM`, in which systemd names the stream
-/// that it connected to stderr.
+/// Sets up logging for the process. `journal_stream` is `$JOURNAL_STREAM`, in which systemd names the stream that it connected
+/// to stderr.
 ///
 /// # Errors
-/// [`TelemetryError`], if the filter is invalid, or logging is already set up.
+///
+/// [`TelemetryError`], if the filter is invalid, the logging thread cannot be started, or logging is already set up.
 pub fn init(
     format: LogFormat,
     filter: &str,

@@ -1,11 +1,12 @@
 //! Selects where a node keeps its metadata, log and state: in its data directory, or in memory. The two differ only in their
 //! implementation of [`Disk`].
 //!
-//! An in-memory node still uses its data directory for its lock, its secret key, its ticket, and the [`Record`] of its earlier runs.
+//! An in-memory node still keeps a few files in its data directory, such as its lock, its secret key, its ticket, and the
+//! [`Record`] of its earlier runs.
 //!
 //! # Invariants
 //!
-//! - An in-memory node never changes what an on-disk node has stored in the same directory.
+//! - An in-memory node never changes the metadata, log or state that an on-disk node has stored in the same directory.
 //! - A node may reuse an ID that has been in a cluster with other members only if it still has that ID's Raft log and votes.
 
 mod record;
@@ -212,12 +213,11 @@ async fn record_membership(raft: RaftHandle, node_id: NodeId, dir: PathBuf) -> R
     Ok(tokio::task::spawn_blocking(add).await??)
 }
 
-/// Refuses the offline tools `verify`, `repair` and `recover` for an in-memory node, which has no data on disk. For any other
-/// node, returns `locked` unchanged.
+/// Refuses offline tools such as `verify`, `repair` and `recover` for an in-memory node that has no data on disk. Otherwise
+/// returns `locked`, the result of locking the data directory, unchanged.
 ///
-/// `locked` is the result of locking the data directory. If it is a "directory in use" error, the refusal replaces that too, so
-/// that the operator is not told to stop an in-memory node. The data directory must be the working directory, and `name` is its
-/// path for the error message.
+/// For a running in-memory node, the refusal also replaces the "directory in use" error, so that the operator is not told to
+/// stop that node. The data directory must be the working directory, and `name` is its path for the error message.
 pub(super) fn refuse_offline_tools<T>(
     locked: Result<T, DataDirError>,
     name: &Path,

@@ -1,8 +1,8 @@
 //! Sizes a node's caches and memory pools from its memory limit. Memory that the settings require, such as for a larger cache or
 //! larger requests, is subtracted first.
 //!
-//! An in-memory node keeps its log and state as files in memory. These files may take at most half of what remains of the memory
-//! limit after `PROCESS_BYTES`.
+//! An in-memory node keeps its log and state as files in memory. These files may take up to half of what remains of the memory
+//! limit after `PROCESS_BYTES`. Their capacity never falls below `CAPACITY_MIN_BYTES`.
 
 use aspen_model::limits;
 use aspen_store::memory::{AMPLE_BYTES, MEMORY_MIN_BYTES, MemorySizes};
@@ -11,17 +11,18 @@ use bytesize::ByteSize;
 use crate::config::{Config, Storage};
 use crate::os::memory::{available_bytes, limit_bytes};
 
-/// The memory that an in-memory node could use is divided by this number to get the capacity for its files (its log and state).
-/// This applies both to the memory limit minus `PROCESS_BYTES`, and to the machine's free memory.
+/// The files of an in-memory node (its log and state) may take up to 1/N of the memory limit that remains after `PROCESS_BYTES`,
+/// where N is this number. They may also grow by no more than 1/N of the machine's free memory. `CAPACITY_MIN_BYTES` overrides
+/// both limits.
 const FILES_DIVISOR: u64 = 2;
 
-/// The part of the memory limit that an in-memory node reserves for the process itself, and never uses for its in-memory files.
+/// The part of the memory limit that an in-memory node reserves for the process itself, before it sizes its in-memory files.
 const PROCESS_BYTES: u64 = 128 * 1024 * 1024;
 
 /// The smallest capacity for the files of an in-memory node. An empty node needs a few megabytes to start.
 const CAPACITY_MIN_BYTES: u64 = 16 * 1024 * 1024;
 
-/// The page cache of an in-memory node is at most the capacity of its in-memory files divided by this number. The cache is kept
+/// The page cache of an in-memory node is at most 1/N of the capacity for its files, where N is this number. The cache is kept
 /// small because it only duplicates data that is already in memory.
 const CACHE_DIVISOR: u64 = 16;
 

@@ -70,8 +70,8 @@ fn builder() -> Result<PrometheusBuilder, BuildError> {
     let named = |name: &str| Matcher::Full(name.to_owned());
     let doubling =
         |first: f64, count: i32| (0..count).map(|step| first * 2_f64.powi(step)).collect::<Vec<_>>();
-    // Histograms that have etcd's names also get etcd's buckets. A matcher for a full name takes precedence over a matcher for a
-    // suffix.
+    // Histograms that are registered under etcd's names also get etcd's buckets. A matcher for a full name takes precedence over
+    // a matcher for a suffix.
     PrometheusBuilder::new()
         .set_buckets_for_metric(named("grpc_server_handling_seconds"), GRPC_BUCKETS)?
         .set_buckets_for_metric(named("etcd_network_peer_round_trip_time_seconds"), &doubling(0.000_1, 16))?

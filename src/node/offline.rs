@@ -35,7 +35,8 @@ use super::data_dir::{self, DataDirError};
 pub struct Outcome {
     /// The text to print for the operator.
     pub text: String,
-    /// False if the operation found a problem that remains, or that a repair cannot fix.
+    /// False if the command found a problem and did not fix it. After a dry run of `repair`, it is false only if the problem
+    /// cannot be repaired.
     pub is_healthy: bool,
 }
 

@@ -15,8 +15,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 
-/// Bootstraps the cluster and changes its membership. Every call ends within [`aspen_model::limits::MEMBERSHIP_TIMEOUT_MS`], or
-/// fails with a [`ClusterError`] that says which node refused and why.
+/// Bootstraps the cluster and changes its membership. A call ends within [`aspen_model::limits::MEMBERSHIP_TIMEOUT_MS`]. If it
+/// fails, a [`ClusterError`] says why.
 #[async_trait]
 pub trait ClusterController: Send + Sync + 'static {
     /// Bootstraps a new cluster with this node as its only member. Other nodes join it later as learners.
@@ -118,7 +118,8 @@ pub trait KeyValueStore: Send + Sync + 'static {
     /// Reads a range.
     ///
     /// # Errors
-    /// [`KvError`] if the request exceeds a limit, the revision is compacted or in the future, or no quorum
+    ///
+    /// [`KvError`], for example if the request exceeds a limit, the revision is compacted or in the future, or no quorum
     /// confirms the leader.
     async fn read(&self, request: RangeRequest) -> Result<ReadReply, KvError>;
 
@@ -129,7 +130,7 @@ pub trait KeyValueStore: Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// [`KvError`] if no quorum confirms the leader, or too many backups are in progress.
+    /// [`KvError`], for example if no quorum confirms the leader, or too many backups are in progress.
     async fn backup(&self, origin: BackupOrigin, format: u32) -> Result<BackupStream, KvError>;
 }
 

@@ -220,8 +220,8 @@ impl Guard {
     }
 
     /// Returns the log position (log ID and history hash) that this node sends when it requests a new node ID. `held` describes
-    /// the node's old data, and the position is normally that of `held.committed`. If `held` is marked as diverged from the
-    /// cluster, it is that of the last entry in this node's log.
+    /// the node's old data. The position normally names the entry `held.committed`. If `held` is marked as diverged from the
+    /// cluster, it names the last entry in this node's log.
     ///
     /// # Errors
     ///

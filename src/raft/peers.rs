@@ -60,7 +60,7 @@ pub trait Peers: Send + Sync + 'static {
         None
     }
 
-    /// Why other members refuse this node, if they do: it has lost data, or its build is too old.
+    /// Why other members refuse this node, if they do. For example, it has lost data, or its build is too old.
     fn refusal(&self) -> Option<String> {
         self.guard()?.reason()
     }
@@ -71,8 +71,8 @@ pub trait Peers: Send + Sync + 'static {
         None
     }
 
-    /// Returns the process details (data directory ID, start count and boot ID) that the node with this key sent in its last
-    /// hello (connection handshake). Returns `None` if this node has received none.
+    /// Returns the process details (data directory ID, start count and boot ID) that this node last accepted from the peer with
+    /// this key, or `None` if it knows of none. For this node's own key, returns the details of this process.
     fn process_of(&self, key: &PublicKey) -> Option<Process> {
         self.guard()?.process_of(key)
     }

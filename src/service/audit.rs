@@ -40,9 +40,9 @@ const BACKUP_AHEAD_MAX_MS: u64 = 60 * 60 * 1_000;
 /// The action name in the audit record that `aspen-node recover` writes.
 const RECOVERY_ACTION: &str = "recover";
 
-/// The audit log records at most one catalog read per user in this interval. The catalog is the leases, users, roles and
-/// clients. A continuous backup (a backup chain) reads it every few seconds, and recording each read would push all other
-/// records out of the audit log.
+/// Each node records at most one catalog read per user in this interval. The catalog is the leases, users, roles and clients. A
+/// continuous backup (a backup chain) reads it every few seconds, and recording each read would push all other records out of
+/// the audit log.
 const CATALOG_RECORD_INTERVAL_S: u64 = 6 * 60 * 60;
 
 /// The cluster's audit log. Clones share it.

@@ -12,8 +12,8 @@ use futures::stream::FuturesUnordered;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-/// Under load, about this many rounds (batched calls to the leader) start per round trip time. On average, a request waits half
-/// the time between two rounds.
+/// Under load, about this many rounds (batched calls to the leader) start per round trip time, as far as `SPACING_MIN` and
+/// `SPACING_MAX` allow. On average, a request waits half the time between two rounds.
 const ROUNDS_PER_ROUND_TRIP: u32 = 10;
 
 /// The minimum time between the starts of two overlapping rounds (batched calls to the leader). On a local network a round takes
@@ -24,8 +24,8 @@ const SPACING_MIN: Duration = Duration::from_millis(2);
 /// round's duration, so this cap matters after a slow round, such as one that waited for an election.
 const SPACING_MAX: Duration = Duration::from_millis(25);
 
-/// The most rounds (batched calls to the leader) that may be in flight at once. The limit is reached only while there is no
-/// leader to answer them.
+/// The most rounds (batched calls to the leader) that may be in flight at once. The limit is normally reached only while there
+/// is no leader to answer them.
 const IN_FLIGHT_MAX_COUNT: usize = 32;
 
 /// A request that waits for the next round, and the channel for its answer.

@@ -277,7 +277,8 @@ impl KvService {
         query.is_answered_by(&answer.response).then_some(Ok(answer))
     }
 
-    /// Refuses a read of this node's own state if the node is not a member, is still recovering, or has applied nothing yet.
+    /// Refuses a read of this node's own state if the node is not a member or is still recovering. Unless the cluster is new, it
+    /// also refuses the read if the node has applied nothing yet.
     fn ensure_readable(&self) -> Result<(), KvError> {
         if !observe::with_metrics(&self.replica.raft, observe::is_initialized) {
             return Err(KvError::NotInitialized);

@@ -153,7 +153,8 @@ impl Leader {
     }
 
     /// Waits until this node has had no quorum for twice `quorum_lost_after_ms`. `observe::route` takes one such period to
-    /// notice the loss. This function then waits for a second one, to give the majority time to come back.
+    /// notice the loss. This function then waits for a second one, to give the majority time to come back. If this node stops
+    /// leading, the function returns one period after that at the latest.
     pub(super) async fn quorum_lost(&self) {
         let patience = Duration::from_millis(self.replica.timings.quorum_lost_after_ms());
         let mut since = None;

@@ -21,8 +21,8 @@ use crate::{deadline, kv_error, left, millis, unreadable};
 /// entries, each of which deletes about a million keys.
 const REVOCATION_TIMEOUT_MS: u64 = 4 * limits::LARGE_DELETE_TIMEOUT_MS;
 
-/// When estimating the memory needed to return a lease's keys as JSON, each key counts as at least this many bytes on average.
-/// Even a short key takes this much, because each key becomes a separate JSON value.
+/// The minimum bytes per key in the estimate of the memory needed to return a lease's keys as JSON. Even a short key takes this
+/// much, because each key becomes a separate JSON value.
 const JSON_KEY_MIN_BYTES: usize = 32;
 
 /// The details of a lease that a client receives.
@@ -40,7 +40,8 @@ pub struct Leases {
     replica: Arc<Replica>,
     state: Arc<ReplicatedState>,
     replies: Arc<ReplyMemory>,
-    /// Batches renewals by lease ID. Each answer is the time to live in seconds, or 0 if the lease does not exist.
+    /// Batches lease renewals. Each request is a lease ID. Its answer is the time to live in seconds, or 0 if the lease does not
+    /// exist.
     renewals: Rounds<i64, u64>,
 }
 
@@ -110,10 +111,11 @@ impl Leases {
         }
     }
 
-    /// Returns the remaining time of a lease, or `None` if the lease does not exist.
+    /// Returns the remaining time of a lease, and its keys if `with_keys` is set. Returns `None` if the lease does not exist.
     ///
     /// # Errors
-    /// [`KvError`], if no leader confirms the request.
+    ///
+    /// [`KvError`], if no leader confirms the request, or if the keys cannot be read or are too large for one reply.
     pub async fn get(&self, id: i64, with_keys: bool) -> Result<Option<LeaseView>, KvError> {
         let until = deadline();
         let request = ForwardRequest::LeaseTime(id);

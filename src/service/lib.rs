@@ -6,9 +6,10 @@
 //!
 //! # Invariants
 //!
-//! - A request ends within [`limits::REQUEST_TIMEOUT_MS`], a membership change within [`limits::MEMBERSHIP_TIMEOUT_MS`], and a
-//!   write that may delete many keys within [`limits::LARGE_DELETE_TIMEOUT_MS`]. Waiting for memory and sending each chunk of a
-//!   long reply have their own timeouts.
+//! - An ordinary request ends within [`limits::REQUEST_TIMEOUT_MS`], a membership change within
+//!   [`limits::MEMBERSHIP_TIMEOUT_MS`], and a write that may delete many keys within [`limits::LARGE_DELETE_TIMEOUT_MS`]. Some
+//!   steps have their own timeouts, such as waiting for memory, sending each chunk of a long reply, and waiting for the deletion
+//!   of a revoked lease's remaining keys.
 //! - A write without a session is delivered at most once, because only a session lets the cluster recognize a retry.
 //! - A forwarded request is never forwarded again.
 

@@ -68,7 +68,8 @@ impl RaftCluster {
     /// Bootstraps a cluster whose voters are this node and `others`, which must have agreed to it.
     ///
     /// # Errors
-    /// If the node belongs to a cluster already, or the cluster ID could not be stored.
+    ///
+    /// If the node belongs to a cluster already, the cluster ID could not be stored, or Raft's initialization fails or times out.
     pub fn bootstrap(
         &self,
         cluster_id: ClusterId,
@@ -109,7 +110,8 @@ impl RaftCluster {
     /// Makes a new cluster of this node alone. The control actor calls it.
     ///
     /// # Errors
-    /// If the node belongs to a cluster already, or waits to join one.
+    ///
+    /// If the node belongs to a cluster already, or waits to join one. Also the errors of `bootstrap`.
     pub fn init_here(&self) -> BoxFuture<'_, Result<ClusterStatus, ClusterError>> {
         Box::pin(async move {
             if let Some(progress) = &self.founding

@@ -201,9 +201,10 @@ impl Replica {
         }
     }
 
-    /// Returns this node's ID and current vote, if it is a follower. The caller sends them to the leader, which counts this node
-    /// towards the majority that confirms its leadership. The vote may be used only for client requests that began before this
-    /// call.
+    /// Returns this node's ID and current vote. The caller sends them to the leader, which counts this node towards the majority
+    /// that confirms its leadership. The vote may be used only for client requests that began before this call.
+    ///
+    /// Returns `None` if this node follows no leader, its stored vote may be outdated, or Raft does not answer in time.
     pub(crate) async fn vote_as_follower(&self) -> Result<Option<(NodeId, Vote)>, KvError> {
         // A starting node first checks with the other members that its disk was not rolled back. Until then its stored vote may
         // be outdated, so it is not returned.
@@ -377,8 +378,8 @@ impl Replica {
         }))
     }
 
-    /// Returns the time since this node last saw any member restart. It detects a restart when a member's start count in the
-    /// replicated state differs from the previous call.
+    /// Returns the time since this node last saw any member restart. A member counts as restarted if its start count in the
+    /// replicated state is new, or has changed since the previous call.
     ///
     /// The leader raises the cluster version only `raft.version_raised_after_ms` after the last restart. Followers call this
     /// too, so that a new leader need not begin that wait again.

@@ -24,7 +24,8 @@ use openraft::ServerState;
 use crate::leader::view;
 use crate::replica::Replica;
 
-/// A leader counts as unresponsive after this multiple of the longest recent gap between its messages.
+/// A follower's election timeout is this multiple of the longest recent gap between the leader's messages. `election_timeout`
+/// keeps the result between a lower and an upper limit.
 const GAPS_UNTIL_ELECTION: u32 = 3;
 
 /// A node derives its election timeout from the gaps between the leader's messages, but only after measuring them for this many
@@ -65,7 +66,8 @@ pub(super) async fn send_heartbeats(replica: Weak<Replica>) {
     }
 }
 
-/// Starts an election whenever the leader becomes unresponsive. Runs until the returned future is dropped.
+/// Starts an election when the leader becomes unresponsive, if this node is a follower that may campaign. Runs until the
+/// returned future is dropped.
 pub fn campaign(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let Replica { raft, timings, consensus, .. } = &*replica;

@@ -8,7 +8,8 @@
 //! # Invariants
 //!
 //! - The version never rises past a member's `cluster_version_max`.
-//! - The version rises only once this node has a report from every member, sent after that member's last recorded start.
+//! - The version rises only once this node has a report from every member, sent after that member's last recorded start. Members
+//!   whose builds do not support version 4 are exempt, because they do not report the two inputs.
 //! - While a machine is rejoining under a new ID (healing), only `aspen upgrade finalize` raises the version.
 
 use std::time::Duration;

@@ -5,12 +5,12 @@
 //! during an upgrade. So a change of this code's behaviour or limits needs a new cluster version, and the old behaviour stays
 //! until the cluster has that version.
 //!
-//! A write that exceeds a limit is refused, and all of its changes are undone.
+//! If a write is refused for exceeding a limit, all of its changes are undone.
 //!
 //! # Invariants
 //!
-//! - A request that changes any key raises the revision by one. Each change of a key has its own number within that revision,
-//!   and is stored as one row.
+//! - Except in a restore or an import, a request that changes any key raises the revision by one. Each change of a key has its
+//!   own number within that revision, and is stored as one row.
 //! - The keys and bytes that a write deletes, returns and examines are limited. The limits apply to all its operations together.
 
 use aspen_model::request::Op;
@@ -61,8 +61,8 @@ pub(crate) const RESTORE_REVISION_GAP: u64 = 1_000_000_000;
 /// The most changes that one purge request deletes from the compacted history. The leader sends as many requests as are needed.
 pub const COMPACT_STEP_MAX_RECORDS: usize = 1_000;
 
-/// The most bytes of changes that one purge request reads, from cluster version 2 on. The limit keeps a purge short, because
-/// other writes wait while it is applied.
+/// From cluster version 2 on, a purge request stops reading changes once it has read this many bytes. The limit keeps a purge
+/// short, because other writes wait while it is applied.
 const COMPACT_STEP_MAX_BYTES: usize = 16 * 1024 * 1024;
 
 /// Applies requests to the tables, one after the other.

@@ -1,7 +1,7 @@
 //! The limits that several layers of the store share.
 
-/// The most bytes that one step of the scrub (the background check of the disk) reads. Each step holds a read transaction, which
-/// keeps redb from reusing old pages meanwhile.
+/// A step of the scrub (the background check of the disk) ends once it has read this many bytes. A step over the state's rows
+/// holds a read transaction, which keeps redb from reusing old pages meanwhile.
 pub const SCRUB_STEP_MAX_BYTES: usize = 1024 * 1024;
 
 /// The time limit for one step of the scrub (the background check of the disk). The step ends then even if it has read less than

@@ -6,7 +6,7 @@
 //!
 //! # Invariants
 //!
-//! - The parts add up to the limit, for every limit of at least [`MEMORY_MIN_BYTES`].
+//! - The parts add up to the limit, for every limit from [`MEMORY_MIN_BYTES`] to `MEMORY_MAX_BYTES`.
 //! - No size affects the result of a committed request, so members may have different sizes.
 //! - A request or reply that is larger than its whole budget is served alone, using the extra memory of
 //!   [`MemorySizes::headroom_bytes`].

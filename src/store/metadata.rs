@@ -1,7 +1,8 @@
 //! The identity of a data directory: its node, its cluster and the peers that it has known.
 //!
-//! A directory's node ID and public key are permanent, and its cluster ID is set once. A directory must never be opened under
-//! another node's identity, because its votes and its log would then count for that node.
+//! A directory's public key is permanent, and so is its node ID once it has log entries. Its cluster ID then changes only in a
+//! recovery from a lost quorum. A directory must never be opened under another node's identity, because its votes and its log
+//! would then count for that node.
 //!
 //! # Invariants
 //!
@@ -150,11 +151,11 @@ struct Changing {
 
 impl Metadata {
     /// Opens or creates the metadata of a data directory. A new directory gets `node_id`, or ID 1 if that is `None`. An existing
-    /// one must match `public_key`, and `node_id` if it is given.
+    /// one must match `public_key`, and also `node_id` if one is given.
     ///
     /// # Errors
     ///
-    /// The directory has a different node ID or public key, has no node ID yet, has a newer format, or is corrupt.
+    /// The directory has a different node ID or public key, has no node ID yet, has a newer format, is corrupt, or cannot be accessed.
     pub fn open(dir: &Path, node_id: Option<NodeId>, public_key: PublicKey) -> Result<Self, MetadataError> {
         Self::open_on(&RealDisk, dir, node_id, public_key)
     }
@@ -195,7 +196,8 @@ impl Metadata {
     /// Opens or creates the metadata of a data directory. A new directory has no node ID until a cluster assigns one.
     ///
     /// # Errors
-    /// The directory belongs to a node with another public key, has a newer format, or is corrupt.
+    ///
+    /// The directory belongs to a node with another public key, has a newer format, is corrupt, or cannot be accessed.
     pub fn open_unnamed(disk: &dyn Disk, dir: &Path, public_key: PublicKey) -> Result<Self, MetadataError> {
         let Self(inner) = open_file(disk, dir, Some((UNNAMED, public_key)))?;
         if inner.public_key != public_key {
@@ -207,7 +209,8 @@ impl Metadata {
     /// Reads the metadata of a data directory, if it has any, and never changes the file.
     ///
     /// # Errors
-    /// The file is corrupt, or of a newer format.
+    ///
+    /// The file cannot be read, is corrupt, or has a newer format.
     pub fn read_only(dir: &Path) -> Result<Option<Self>, MetadataError> {
         let path = dir.join(METADATA_FILE);
         if !path.exists() {
@@ -321,7 +324,7 @@ impl Metadata {
         })))
     }
 
-    /// The number of keys that the metadata table holds, derived from which values are set in memory.
+    /// The number of metadata values that are set and not empty. They are counted in memory, without reading the table.
     pub(super) fn record_count(&self) -> u64 {
         const ALWAYS_THERE: u64 = 4;
         let sometimes = [
@@ -376,10 +379,10 @@ impl Metadata {
         self.lock().cluster_id
     }
 
-    /// Binds the directory to a cluster permanently. The ID is on disk when the call returns. Adopting the same ID again changes
-    /// nothing.
+    /// Binds the directory to a cluster. The ID is on disk when the call returns. Adopting the same ID again changes nothing.
     ///
     /// # Errors
+    ///
     /// The node belongs to another cluster already, or the write failed.
     pub fn adopt_cluster_id(&self, given: ClusterId) -> Result<(), MetadataError> {
         let _writing = self.lock_writing();

@@ -1,8 +1,9 @@
 //! The state machine that openraft drives.
 //!
-//! Committed log entries are applied in batches. A client gets the answer to its write only once readers can see the whole batch.
+//! Committed log entries are applied in batches. A client gets the answer to its write only once readers can see that write.
 //!
 //! # Invariants
+//!
 //! A batch ends as soon as it reaches `APPLY_BATCH_MAX_ENTRIES`, `APPLY_BATCH_MAX_BYTES` or `APPLY_BATCH_MAX_OPERATIONS`, so its
 //! last entry may take it past a limit. Entries are applied in the order of their index, each once.
 

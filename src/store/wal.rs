@@ -74,8 +74,9 @@ use crate::types::{Entry, LogId, TypeConfig, Vote};
 /// The log's directory in a data directory. Must stay stable.
 pub const LOG_DIR: &str = "raft-log";
 
-/// The most bytes of entries in one write. Writing this much takes about as long as a sync, so larger writes would gain little.
-/// The limit is small in tests, so that an append is split into several writes, and a simulated power cut can fall between them.
+/// The most bytes of entries in one write, unless a single entry is larger. Writing this much takes about as long as a sync, so
+/// larger writes would gain little. The limit is small in tests, so that an append is split into several writes, and a simulated
+/// power cut can fall between them.
 const BATCH_MAX_BYTES: usize = if cfg!(test) { 16 * 1024 } else { 2 * 1024 * 1024 };
 
 const _: () = assert!(BATCH_MAX_BYTES < MemorySizes::within(0).log_queue_bytes);

@@ -2,8 +2,8 @@
 //! purpose.
 //!
 //! It carries Raft's messages, snapshots, requests that followers forward, requests of clients, and sessions between actors on
-//! different nodes. From an unknown peer it must never read more than one short message, which holds a ticket or a proof of the
-//! cluster secret. A failure of one stream must never affect another stream.
+//! different nodes. From an unknown peer it must never read more than one short message, such as a request with a ticket or with
+//! a proof of the cluster secret. A failure of one stream must never affect another stream.
 //!
 //! The components start in this order, each built from the one before it:
 //!
@@ -14,8 +14,8 @@
 //!
 //! # Invariants
 //!
-//! - A connection is checked twice: the peer's public key and the protocol in the handshake, and then the content of its first
-//!   message, the hello.
+//! - A connection for a protocol between known nodes is checked twice: the peer's public key and the protocol in the handshake,
+//!   and then the content of its first message, the hello.
 //! - Until a connection is admitted, it is limited to two streams and a receive window of 64 KiB. Unauthenticated callers get
 //!   only a limited share of the handshakes.
 //! - Every message has a size limit, which is checked before memory is allocated. Every wait has a timeout.

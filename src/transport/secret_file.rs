@@ -1,12 +1,12 @@
 //! Reads files that hold a secret key or a token.
 //!
-//! A secret must never be shown, so the debug output of [`Secret`] omits it. A file that its group or other users can read is
+//! A secret must never be shown, so the debug output of [`Secret`] omits it. A file that its group or other users can access is
 //! refused, because its secret may have leaked. systemd's credential files may be group-readable, because the access control
-//! list for the unit's user makes them look that way. They are refused only if other users can read them.
+//! list for the unit's user makes them look that way. They are refused only if other users can access them.
 //!
 //! # Invariants
 //!
-//! At most `SECRET_FILE_MAX_BYTES` are read.
+//! A file that is larger than `SECRET_FILE_MAX_BYTES` is refused as soon as reading passes that limit.
 
 use std::fs::{self, File};
 use std::io::{self, Read};

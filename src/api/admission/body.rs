@@ -5,8 +5,8 @@
 //! ([`stalls`]).
 //!
 //! Behind a proxy, an unread body that waits for memory can block the other bodies on its connection. Once that happens, the
-//! connection's large bodies are read before they get their memory. Until then they are charged to the [open
-//! account](super::open), the budget for open connections and calls, and are refused if they do not fit in it.
+//! connection's large bodies are read before they get their memory. While such a body is read, it is charged to the [open
+//! account](super::open), the budget for open connections and calls. It is refused if it does not fit there.
 
 use std::pin::pin;
 use std::sync::Arc;

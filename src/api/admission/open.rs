@@ -32,14 +32,14 @@ pub(crate) const CALL_BYTES: usize = 7 * 1024;
 /// The memory that a stream takes in addition to that of a call: its state, and a few short messages.
 pub(crate) const STREAM_BYTES: usize = 6 * 1024;
 
-/// Each of the four highest priorities has a memory reserve that lower priorities cannot use. Each reserve is the
-/// `OpenAccount`'s capacity divided by this number, up to `RESERVE_MAX_BYTES`.
+/// Each of the four highest priorities has a memory reserve that lower priorities cannot use. Each reserve is 1/N of the
+/// `OpenAccount`'s capacity, where N is this number, but at most `RESERVE_MAX_BYTES`.
 const RESERVE_DIVISOR: usize = 64;
 
 /// Maximum size of each priority's memory reserve, which lower priorities cannot use. It is enough for thousands of calls.
 const RESERVE_MAX_BYTES: usize = 16 * 1024 * 1024;
 
-/// The `OpenAccount`'s capacity divided by this number is reserved for optional buffers, which only improve speed.
+/// Optional buffers, which only improve speed, get 1/N of the `OpenAccount`'s capacity, where N is this number.
 const SPARE_DIVISOR: usize = 20;
 
 /// Sets the rate limit on refused calls: the node allows `capacity_bytes / BYTES_PER_REFUSAL` refusals per second. Refusals take
@@ -51,7 +51,9 @@ const BYTES_PER_REFUSAL: usize = 20 * 1024;
 const REFUSAL_BURST: Duration = Duration::from_secs(2);
 
 /// The priority of a memory charge. The higher it is, the fuller the `OpenAccount` may be for the charge to succeed. The
-/// variants go from the lowest priority, which is refused first, to the highest.
+/// variants go from the lowest priority to the highest.
+///
+/// `Stream` and `Connection` must also stay within a lower limit, `idle_limit_bytes`, so they can be refused before `Bulk`.
 #[derive(Clone, Copy)]
 pub(crate) enum Priority {
     /// Calls on a connection that has had no authorized request yet, or that exceeds the connection limit.
@@ -155,8 +157,8 @@ impl OpenAccount {
         self.charge(connection, priority, CALL_BYTES + head_bytes)
     }
 
-    /// Returns the limit on memory usage for charges of this priority. Memory charged as `Priority::Bulk`, mostly writes, does
-    /// not count towards this limit, so that a flood of writes does not lock out new connections.
+    /// Returns the second limit that a charge of this priority must stay within, besides `limit_bytes`. Memory charged as
+    /// `Priority::Bulk`, mostly writes, does not count towards it, so that a flood of writes does not lock out new connections.
     pub(crate) fn idle_limit_bytes(&self, priority: Priority) -> usize {
         match priority {
             Priority::Stream => self.limit_bytes(Priority::Bulk) - 3 * self.reserve_bytes(),

@@ -32,11 +32,11 @@ use super::output::held;
 use super::stalls::{CHECK_INTERVAL_MS, STALLED_CHECKS_COUNT, STEP_BYTES};
 use crate::Shared;
 
-/// The most bytes of a reply that are handed to its connection at once: one frame of HTTP/2.
+/// Maximum length of the chunks into which a reply is split: one HTTP/2 frame.
 const PIECE_MAX_BYTES: usize = 16 * 1024;
 
-/// The most bytes of a reply that are handed to its connection at once if the memory budget for optional buffers is full. Such a
-/// small chunk has no memory reservation of its own.
+/// Maximum length of a reply's chunk while the memory budget for optional buffers is full. Such a small chunk has no memory
+/// reservation of its own.
 const UNCHARGED_PIECE_MAX_BYTES: usize = 2 * 1024;
 
 /// The memory that a chunk of a reply takes in h2's send queue, in addition to its bytes.
@@ -44,6 +44,7 @@ const PIECE_OVERHEAD_BYTES: usize = 512;
 
 /// Number of stall checks (five minutes) after which a stalled reply is dropped even if no request waits for its memory.
 /// Otherwise a reply that reads a revision which has since been compacted would keep the database file from reusing pages.
+/// Streams are exempt.
 const IDLE_CHECKS_MAX_COUNT: u32 = 1_200;
 
 /// The response extension that marks a streaming response. A stream's client may pause reading indefinitely, unless another
@@ -51,8 +52,8 @@ const IDLE_CHECKS_MAX_COUNT: u32 = 1_200;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Streamed {
     Messages,
-    /// A stream of JSON lines from the etcd JSON gateway. With HTTP/1.1 a line is not split across chunks, because some clients
-    /// parse each chunk by itself.
+    /// A stream of JSON lines from the etcd JSON gateway. With HTTP/1.1, this module does not split a line into chunks, because
+    /// some clients parse each chunk by itself.
     Lines,
 }
 

@@ -11,8 +11,8 @@ use crate::Shared;
 use crate::auth::authenticate::Credentials;
 use crate::error::ApiError;
 
-/// The bytes that a client must send or read within three seconds, or else count as stalled. This is almost a full HTTP/2 frame.
-/// A client that transfers 6 kB/s never counts as stalled.
+/// The bytes of a body or reply that a client must send or read within three seconds, or else the transfer counts as stalled.
+/// This is almost a full HTTP/2 frame. A body or reply that moves at 6 kB/s does not count as stalled.
 pub(super) const STEP_BYTES: usize = 16_000;
 
 pub(super) const CHECK_INTERVAL_MS: u64 = 250;

@@ -1,8 +1,8 @@
 //! Enforces a route's [`Policy`] around its handler, for Aspen's own API and for etcd's.
 //!
-//! The leader may have acknowledged a revocation that this member has not applied yet. So the member asks the leader for the
-//! current permissions before it serves a user or a client. That wait is skipped for the node's own token, and for the machine's
-//! operators (root and the node's Unix user), because the cluster cannot revoke their access.
+//! The leader may have acknowledged a revocation that this member has not applied yet. So a policy can require the member to ask
+//! the leader for the current permissions before it serves a user or a client. That wait is skipped for the node's own token,
+//! and for the machine's operators (root and the node's Unix user), because the cluster cannot revoke their access.
 
 use std::time::Duration;
 

@@ -2,7 +2,9 @@
 //! settings, in repeated rounds. The module `plan` decides which changes a round makes.
 //!
 //! # Invariants
-//! - Nothing that depends on a password leaves the node, except its salted hash in the Raft log.
+//!
+//! - A password leaves the node only as its salted hash in the Raft log. The node's reports say only whether the password
+//!   matches the stored hash.
 //! - A change is applied only if the auth revision (the version of users and roles) is still the one for which it was planned.
 //!   The change and its audit record are one log entry.
 //! - While the settings, the users and the members' reports stay the same, nothing is written or hashed.

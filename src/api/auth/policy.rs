@@ -2,8 +2,9 @@
 //! and whether this member must first ask the leader for the current permissions.
 //!
 //! # Invariants
-//! A route that is not listed is only for administrators, whose permissions the leader must confirm. So a new route is never
-//! open by mistake.
+//!
+//! A route that is not listed is only for `Audience::Administrators` in the etcd API, and for `Audience::Operators` in Aspen's
+//! own. The leader must confirm the permissions of users and clients who call it. So a new route is never open by mistake.
 
 use aspen_store::mvcc::auth::Access;
 use axum::http::Method;
@@ -22,8 +23,8 @@ pub(crate) struct Policy(pub(super) Audience, pub(super) Class);
 pub(crate) enum Audience {
     /// Anyone may call the route, because it is a login, whose body has the credentials.
     Login,
-    /// Every sender with a valid token, public key or certificate. On a node without a token of its own, and over the Unix
-    /// socket, also senders who have not logged in.
+    /// Every sender with a valid token, public key or certificate. Senders who have not logged in are included if the node has
+    /// no token of its own, or if they use the Unix socket.
     Admitted,
     /// Every authenticated user and client. While authentication is off, also anonymous senders that the node admits.
     Users,
@@ -106,8 +107,8 @@ impl Policy {
             "/read" | "/write" | "/leases" => Self::KEYS,
             "/leases/{id}" | "/leases/{id}/renew" => Self(Users, Change),
             "/history" | "/du" => Self(Users, Read),
-            // The machine's operators (root and the node's Unix user) may call these routes without logging in. The routes
-            // reveal no keys, and every reply shows the revision anyway.
+            // On a node without a token, the machine's operators (root and the node's Unix user) may call these routes without
+            // logging in. The routes reveal no keys, and every reply shows the revision anyway.
             "/revision" | "/revision-times" if is_get => Self(UsersOrOperators, Read),
             "/watch" | "/top" => Self(Users, Diagnosis),
             "/readable-prefixes" if is_get => Self(Users, Diagnosis),

@@ -69,8 +69,8 @@ async fn log_in(
     caller: &Caller,
     AuthenticateRequest { name, password }: AuthenticateRequest,
 ) -> Result<String, Refusal> {
-    // The node's token or a client's token is accepted as the password, and returned unchanged. This serves programs that can
-    // send only a name and a password.
+    // Accept the node's token as the password of `root`, and a client's token as the password for that client's name. The token
+    // is returned unchanged. This serves programs that can send only a name and a password.
     let access = &etcd.api.access;
     let token = password.as_bytes();
     middleware::refresh_for_unknown_client(etcd, token).await;

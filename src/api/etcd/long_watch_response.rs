@@ -30,12 +30,12 @@ const PREV_KV_FIELD: u32 = 3;
 const KEY_FIELD: u32 = 1;
 const VALUE_FIELD: u32 = 5;
 
-/// A JSON line up to this length is always sent as one HTTP chunk. The node waits as long as necessary for the memory to buffer
-/// the whole line.
+/// A JSON line whose estimated length is within this limit is always buffered whole, to be sent as one HTTP chunk. The node
+/// waits as long as necessary for that memory.
 const ALWAYS_WHOLE_LINE_MAX_BYTES: usize = 512 * 1024;
 
 /// A JSON line up to this length may be buffered whole and sent as one HTTP chunk, even if it is larger than `spare`, the memory
-/// pool for such buffers. This is enough for one event with the largest allowed value.
+/// pool for such buffers. This is enough for one event with the largest value that the default limits allow.
 const ONE_EVENT_LINE_MAX_BYTES: usize = 3 * 1024 * 1024;
 
 /// How long a JSON line above `ALWAYS_WHOLE_LINE_MAX_BYTES` waits for the memory to buffer it as one HTTP chunk. After that it

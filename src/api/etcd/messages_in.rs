@@ -34,7 +34,8 @@ const WAITING_OVERHEAD_BYTES: usize = 640;
 /// requests fit in it, so a watch stream does not fail when other calls have used up the shared memory.
 const OWN_MAX_BYTES: usize = 3 * 1024;
 
-/// Time allowed for the rest of a stream message to arrive after its prefix. The longest message takes 17 s at 1 Mbit/s.
+/// Time allowed for the rest of a stream message to arrive after its prefix. Under the default limits, the longest message takes
+/// 17 s at 1 Mbit/s.
 const ARRIVAL_TIMEOUT_MS: u64 = aspen_model::limits::HTTP_REQUEST_TIMEOUT_MS;
 
 struct Reader {

@@ -21,7 +21,7 @@ use crate::refusal::Refusal;
 /// Maximum number of attempts at a request. It is retried if users or roles change while it runs.
 const OUTDATED_MAX_COUNT: usize = 3;
 
-/// The request types of the unary methods that never write.
+/// The request types of unary methods that never write. A unary method that is not listed is assumed to write.
 const READS: [&str; 15] = [
     "etcdserverpb.RangeRequest",
     "etcdserverpb.LeaseTimeToLiveRequest",

@@ -19,8 +19,8 @@ use super::grpc_message;
 use super::long_watch_response::LongResponse;
 use crate::Shared;
 
-/// The HTTP/2 stream window size divided by this number is the size at which a batch of responses is full. Responses that are
-/// ready together are sent in one batch. A stream whose client has stopped reading keeps one such batch in memory.
+/// Responses that are ready together are sent in one batch. A batch is full at 1/N of the HTTP/2 stream window, where N is this
+/// number. A stream whose client has stopped reading keeps one such batch in memory.
 const BATCH_DIVISOR: usize = 16;
 
 /// One response message of a stream, before it is framed for gRPC or converted to JSON.

@@ -24,7 +24,7 @@ use crate::metrics::grpc::MethodMetrics;
 use crate::middleware::Kind;
 use crate::refusal::Refusal;
 
-/// A response of a method added with `Methods::unary` needs no memory reservation up to this length. For a longer one, memory is
+/// Longest response that needs no memory reservation, for methods added with `Methods::unary`. For a longer one, memory is
 /// reserved after the handler has run, and the call fails if there is none. That is safe because only reads, such as listing all
 /// leases, have such long responses.
 const UNCHARGED_MAX_BYTES: usize = 16 * 1024;

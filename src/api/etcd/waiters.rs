@@ -39,7 +39,8 @@ struct KeyCleanup {
     leave: TxnRequest,
     /// Whether dropping this guard deletes the key.
     is_due: bool,
-    /// The memory charge for the waiting client. It is held until the key is deleted, which can be after the call has ended.
+    /// The memory charge for the waiting client. If this guard deletes the key, the charge is held until the deletion is done,
+    /// which can be after the call has ended.
     charge: Option<Charge>,
 }
 

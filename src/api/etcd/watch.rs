@@ -234,8 +234,8 @@ impl Session {
     /// Returns the newest revision that a client can have seen, given that it starts a watch at `from`. That is normally the
     /// revision before `from`, or 0 without `from`.
     ///
-    /// If this node has not reached that revision, it asks the leader and caps the result at the leader's revision. If the
-    /// leader does not answer, the result is not capped.
+    /// If this node has not reached that revision, it asks the leader and caps the result at the leader's revision. The result
+    /// is not capped if the leader does not answer, or has failed to answer this stream in the last `CATCH_UP_RETRY_MS`.
     async fn revision_reached_by_client(&mut self, from: Option<Revision>) -> Result<Revision, Refusal> {
         let service = self.etcd.service()?;
         let before = Revision(from.map_or(0, |from| from.0 - 1));
@@ -383,8 +383,8 @@ impl Session {
         progress.try_for_each(|(watch_id, revision)| self.send_progress(watch_id, revision))
     }
 
-    /// If users, roles or clients have changed, ends the watches whose keys the client may no longer read. If the client must
-    /// now log in, ends the whole stream instead, because a stream cannot change its token.
+    /// If users, roles or clients have changed, ends the watches whose keys the client may no longer read. Ends the whole stream
+    /// instead if the client is revoked, or if it must now log in, because a stream cannot change its token.
     fn check_permissions(&mut self) -> Result<(), Refusal> {
         if self.etcd.ensure_current(&self.caller).is_ok() {
             return Ok(());

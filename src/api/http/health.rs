@@ -56,7 +56,8 @@ pub(crate) async fn ready_check(
     checks::one(&shared, checks::READY, &name, &uri).await
 }
 
-/// Reports whether the node is ready. The route needs no token, so it reveals no more than the name of the node's state.
+/// Reports whether the node is ready. With the query parameter `verbose` or `exclude`, it runs etcd's named readiness checks
+/// instead. The route needs no token, so it reveals little: the name of the node's state, or why a check failed.
 pub(crate) async fn readyz(State(shared): State<Arc<Shared>>, uri: Uri) -> Response {
     if let Some(checked) = checks::all_if_asked(&shared, checks::READY, &uri).await {
         return checked;

@@ -60,7 +60,7 @@ struct EventStream {
     _open: OpenWatch,
 }
 
-/// Streams changes, with one event for each revision. The event's ID is the revision.
+/// Streams changes, with one event for each revision that changes a watched key. The event's ID is the revision.
 pub(crate) async fn watch(
     State(shared): State<Arc<Shared>>,
     Extension(sender): Extension<Credentials>,

@@ -21,8 +21,9 @@ use crate::server::connection::Channel;
 /// page of this node. Other values mean another site.
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
-/// Refuses a request that another site's web page may have sent. The request is refused if the browser's headers say so, or if
-/// it has no TLS and names an unknown host. `names` lists the host names that are allowed besides `localhost` and IP addresses.
+/// Refuses a request that another site's web page may have sent: one whose browser headers say so, or one that has no TLS and
+/// names an unknown host. Plaintext HTTP/2 is not checked, because browsers do not use it. `names` lists the host names that are
+/// allowed besides `localhost` and IP addresses.
 pub(crate) fn refuse(head: &Parts, channel: &Channel, names: &[AllowedHost]) -> Result<(), ApiError> {
     let has_tls = matches!(channel, Channel::Tls(_));
     // Browsers use HTTP/2 only over TLS, so a plaintext HTTP/2 request is not from a browser.
@@ -59,7 +60,8 @@ fn without_port(host: &str) -> &str {
     }
 }
 
-/// Whether `host` is an IP address or `localhost`, with or without a port. Another site cannot have such a host name.
+/// Whether `host` is `localhost` or a specific IP address (not `0.0.0.0` or `::`), with or without a port. Another site cannot
+/// have such a host name.
 fn is_address(host: &str) -> bool {
     let name = without_port(host);
     let bare = name.strip_prefix('[').and_then(|name| name.strip_suffix(']')).unwrap_or(name);

@@ -36,9 +36,10 @@ const PING_INTERVAL_MS: u64 = 30_000;
 /// to read before it sees the ping. A client may also pause while it downloads a backup.
 const PING_TIMEOUT_MS: u64 = aspen_model::limits::BACKUP_PIECE_TIMEOUT_MS;
 
-/// Determines how many concurrent streams an HTTP/2 connection may have: one for each this many bytes of the node's memory for
-/// open calls. Each call reserves more than this, so the memory runs out before the stream limit is reached. That is intended: a
-/// call without memory gets an error, whereas a client at the stream limit would wait silently.
+/// An HTTP/2 connection's limit on concurrent streams is its flow-control window divided by this size. That window is normally
+/// the node's memory budget for open calls. Each call reserves more than this size, so the memory runs out before the stream
+/// limit is reached. That is intended: a call without memory gets an error, whereas a client at the stream limit would wait
+/// silently.
 const BYTES_PER_STREAM: usize = 4 * 1024;
 
 /// How many frames are passed to h2 before the connection's task yields. Without this limit, h2 would read thousands of frames

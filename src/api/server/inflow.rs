@@ -1,5 +1,5 @@
-//! Counts the bytes that an HTTP/2 connection receives. A connection's request bodies share it, so one body may get no data
-//! while others do. While the count keeps growing, that body may be waiting for its turn rather than stalled.
+//! Counts the bytes that an HTTP/2 connection receives. Several request bodies can share the connection, so one body may get no
+//! data while others do. While the count keeps growing, that body may be waiting for its turn rather than stalled.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};

@@ -78,7 +78,8 @@ impl SocketOwner {
     /// The Unix user ID that owns the client's end of the connection.
     ///
     /// # Errors
-    /// If the kernel does not know the user, as for a caller on another machine.
+    ///
+    /// If the kernel does not know the user, as for a caller on another machine, or if its socket table cannot be read.
     pub(crate) async fn user(&self) -> io::Result<u32> {
         let look_up = async {
             let ends = self.ends.ok_or(io::ErrorKind::NotConnected)?;

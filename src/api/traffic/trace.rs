@@ -65,7 +65,8 @@ pub(crate) struct Renewal<'a> {
     trace: &'a Trace,
     lease: i64,
     began: Instant,
-    /// Whether the renewal has succeeded, or why it has failed. It stays `None` if the stream ends first.
+    /// Why the renewal has failed, or `Ok` if it has succeeded or was denied (the stream itself reports a denial). It stays
+    /// `None` if the stream ends first.
     outcome: Option<Result<(), String>>,
 }
 

@@ -1,8 +1,9 @@
 //! Lists the key changes that a directory's backup chains have recorded, in revision order.
 //!
 //! # Invariants
+//!
 //! - Each change is listed once, and revisions that no chain has are reported.
-//! - Only one chunk of a file is in memory at a time.
+//! - Files are decoded one chunk at a time. Besides that chunk, only a limited batch of files prefetched from S3 is in memory.
 
 use std::ops::ControlFlow;
 use std::path::Path;

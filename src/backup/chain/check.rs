@@ -1,4 +1,5 @@
-//! Verifies every file of the backup chains in a directory, and finds the periods that the chains cannot restore.
+//! Verifies the backup chains in a directory by reading their files, and finds the periods that the chains cannot restore. Files
+//! after a gap in a chain are not read.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -28,7 +28,9 @@ use crate::reader::BackupReader;
 use crate::source::Source;
 
 /// Opens `path` as a backup to restore. If `path` names backup chains, first merges one of them up to `target`, and blocks until
-/// that is done. `part` filters only the keys of a chain: a single backup is opened with all its keys.
+/// that is done. For `Target::End`, a single backup in the same directory is opened instead if it is newer than the chains.
+///
+/// `part` filters only the keys of a chain: a single backup is opened with all its keys.
 pub fn open(
     path: &Path,
     access: &Access,

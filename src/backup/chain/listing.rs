@@ -98,7 +98,8 @@ impl Chain {
     }
 
     /// Whether every file of the chain is present and has the size that it was written with. A missing or truncated file makes
-    /// this false even if other files have the same changes.
+    /// this false even if other files have the same changes. The loss of the chain's newest change files goes unnoticed, because
+    /// it leaves no gap.
     pub fn is_intact(&self) -> bool {
         let sound = self.without_truncated();
         let lacks_seal =

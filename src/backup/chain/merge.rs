@@ -51,8 +51,8 @@ pub(super) struct Merged {
     pub(super) at: Position,
     pub(super) skipped_fault: Option<Fault>,
     pub(super) unrecorded_leases: usize,
-    /// The last position (revision and time) at which the cluster's users are known. It is `None` if they are known at the
-    /// restore target itself.
+    /// The last position (revision and time), up to the restore target, at which the cluster's users are known. It is `None` if
+    /// they are known at the target itself.
     pub(super) users_known_until: Option<Position>,
     header: BackupHeader,
     pub(super) catalog: BackupCatalog,
@@ -127,8 +127,8 @@ fn next_leases(directory: &mut Directory, chain: &Chain, stop: Stop) -> Option<V
     })
 }
 
-/// Returns the leases to restore, ordered by ID: those in `used` and those in `recorded`. A lease whose time to live is unknown
-/// gets 0.
+/// Returns the leases to restore, ordered by ID: all in `used`, and as many in `recorded` as the cluster's lease limit allows. A
+/// lease whose time to live is unknown gets 0.
 ///
 /// - `used` has the leases that restored keys are attached to.
 /// - `recorded` is the chain's last list of leases up to the restore target.

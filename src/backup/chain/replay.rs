@@ -1,9 +1,11 @@
 //! Reads a backup chain's changes in revision order, up to a target time or revision.
 //!
 //! # Invariants
+//!
 //! - A file is used only if earlier intact files reach its start position.
-//! - Overlapping files must have the same changes. Otherwise the chain can be restored only up to the start of the overlap.
-//! - A missing or corrupt file is skipped only if other files have all of its changes.
+//! - Overlapping files must have the same changes up to the target. Otherwise the replay fails, and reports the start of the
+//!   overlap as the last position that can be restored.
+//! - A missing or corrupt file is skipped only if other files have all of its changes up to the target.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -38,7 +40,7 @@ pub struct Change<'c> {
     pub put: Option<BackupRow<'c>>,
 }
 
-/// A callback that receives each change. If a file proves corrupt partway, the callback receives that file's changes a second
+/// A callback that receives each change. If a file proves corrupt partway, the callback may receive that file's changes a second
 /// time, from another file.
 type Apply<'a> = &'a mut dyn FnMut(Change<'_>) -> Result<(), Error>;
 
@@ -126,8 +128,8 @@ impl Replay {
     }
 
     /// Reads one change file, and passes each change up to the target to `apply`, unless it was already applied. Fails if the
-    /// file disagrees with an earlier one. `next` is the revision at which the next file starts, so only revisions after `next`
-    /// can appear again in a later file.
+    /// file disagrees with an earlier file about a revision up to the target. `next` is the revision at which the next file
+    /// starts, so only revisions after `next` can appear again in a later file.
     fn read(
         &mut self,
         mut reader: ChangeReader<Box<dyn Read>>,

@@ -72,7 +72,7 @@ pub(super) fn keeps_users(chain: &Chain, next: &Chain) -> bool {
 }
 
 /// A period to which the backup chains cannot restore the cluster. It begins just after the time of `from`, and includes the
-/// time of `to`. The times outside it can be restored, unless they are in another hole.
+/// time of `to`. Times before the first chain or after the last one do not count as holes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hole {
     /// The chain in which the hole begins, or after whose end it begins.

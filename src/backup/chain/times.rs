@@ -27,8 +27,8 @@ pub fn revision_at(path: &Path, access: &Access, time_ms: u64, notes: Notes<'_>)
     Ok(resolve(&mut directory, &chains, time_ms, notes)?[0].1)
 }
 
-/// Returns the revision at `time_ms` in each chain that covers that time, the best chain first. The result is
-/// never empty.
+/// Returns the revision at `time_ms` in each chain that covers that time, the best chain first. A chain is left out if its file
+/// for that time cannot be read. The result is never empty.
 pub(super) fn resolve<'c>(
     directory: &mut Directory,
     chains: &'c [Chain],

@@ -66,7 +66,8 @@ impl Catalogs {
         }
         let Some(mut catalog) = catalog else { return };
         // If a file's name marks its users as unknown, the file's catalog was fetched some time after the file's last revision.
-        // Use such a catalog only when restoring the newest state, for which there is no better one.
+        // Restore such a catalog only if the target is the newest state, for which there is no better one. For other targets,
+        // take only the leases' times to live from it.
         let is_late = users == Users::UNKNOWN;
         if !self.stop.includes(file.to) || (is_late && self.stop.target != Target::End) {
             self.later_leases = Some(catalog.leases);

@@ -35,8 +35,8 @@ pub(super) async fn start_chain(
     let (poll, clock) = job.poll(header.revision).await?;
     let cluster_id = header.origin.cluster_id.ok_or(StorageError::NoCluster)?;
     let mut at = clock.position(header.revision, poll.reading);
-    // Keep the backup's time from being later than the next revision. If the poll was slow, that revision may have been written
-    // before the clock was read. In that case, move the backup's time back to when that revision was written.
+    // The backup's time must not be later than the write time of the next revision. If the poll was slow, that revision may have
+    // been written before the clock was read. In that case, move the backup's time back to when that revision was written.
     let next_ms = poll
         .time_ms(at.revision.next())
         .filter(|ms| ms + SECOND_MS > before.reading.ms && clock.is_certain());

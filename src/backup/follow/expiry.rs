@@ -34,8 +34,9 @@ const SPARED_EXTRA_COUNT: usize = 2;
 /// this number.
 const FILES_WARNING_COUNT: usize = 500_000;
 
-/// Deletes old chains so that `--keep` chains remain, including the chain `current`. `end` is the position up to which that
-/// chain has been written.
+/// Deletes old chains as `--keep` requires. The chain `current` counts as one of the kept chains, and `end` is the position up
+/// to which it has been written. More than `--keep` chains may remain, for example because some are recent or still being
+/// written.
 pub(super) async fn apply(job: &Job<'_>, current: ChainId, end: Position) -> Result<(), StorageError> {
     let chains = chain::list(&job.settings.directory).await?;
     let mut files: usize = chains.iter().map(|chain| chain.changes.len()).sum();

@@ -22,8 +22,8 @@ use crate::encryption::Recipients;
 use crate::error::Error;
 use crate::error::storage::{Cause, StorageError};
 
-/// Minimum and maximum pause between the starts of two full backups. While full backups are needed in quick succession, the
-/// pause doubles each time, up to the maximum.
+/// Limits of the pause that is enforced between the starts of two full backups. While full backups are needed in quick
+/// succession, the pause doubles each time, up to the maximum.
 const FULL_PAUSE_MIN: Duration = Duration::from_millis(500);
 const FULL_PAUSE_MAX: Duration = Duration::from_secs(120);
 

@@ -28,7 +28,8 @@ pub(super) struct Poll {
     /// does not serve them.
     pub(super) catalog: Option<Catalog>,
     /// A counter of the changes to users, roles and clients. Comparing two counts also reveals a change that was later reverted,
-    /// which comparing two catalogs would miss.
+    /// which comparing two catalogs would miss. If the node refuses to give the count, this is a checksum of the users, roles
+    /// and clients instead.
     pub(super) users: u64,
 }
 

@@ -20,8 +20,8 @@ use crate::chain::mark::{Kind, Sum};
 use crate::chain::{self, Chain, ChangeFile};
 use crate::error::storage::{Failure, StorageError};
 
-/// Shortest pause between two listings of the chain's files. The pause grows by a millisecond for each file in the chain,
-/// because S3 charges for each thousand listed files.
+/// Shortest pause between two routine listings of the chain's files. The pause grows by a millisecond for each file in the
+/// chain, because S3 charges for each thousand listed files.
 const LIST_PAUSE_MIN_MS: u64 = 10_000;
 
 /// Longest pause between two listings of the chain's files. It is chosen so that a missing or truncated file is detected within

@@ -1,10 +1,11 @@
 //! Downloads an S3 object from start to end. An interrupted download resumes where it stopped.
 //!
-//! The code that reads backups uses blocking I/O, so the download runs on a separate thread with its own async runtime.
+//! The code that reads backups uses blocking I/O, so `Download::start` runs the download on a separate thread with its own async
+//! runtime.
 //!
 //! # Invariants
 //!
-//! All bytes come from one version of the object, and at most `CHUNKS_AHEAD_MAX_COUNT` chunks wait in memory.
+//! All bytes come from one version of the object, and at most `CHUNKS_AHEAD_MAX_COUNT` chunks are queued for the reader.
 
 use std::cell::Cell;
 use std::io::{self, Read};

@@ -90,7 +90,8 @@ impl Object {
         response::success(Box::pin(self.store.route.send(request)).await?).await
     }
 
-    /// Repeats `attempt` while its failure is transient. `verb` describes the operation on this object, for the error message.
+    /// Repeats `attempt` while its failure is transient, up to a time limit. `verb` describes the operation on this object, for
+    /// the error message.
     pub(super) async fn retry<T, F: Future<Output = Result<T, Failure>>>(
         &self,
         verb: &str,
@@ -99,9 +100,8 @@ impl Object {
         self.retry_long(verb, &Activity::begin(0), attempt).await
     }
 
-    /// Like [`Self::retry`], repeats `attempt` while its failure is transient. Use it for a request that has a large body or
-    /// takes the store a long time. `activity` extends the timeout for sending the body, and restarts it when the store shows
-    /// progress.
+    /// Like [`Self::retry`], but for a request that has a large body or takes the store a long time. `activity` extends the
+    /// timeout by the time needed to send the body, and restarts the timeout when the store shows progress.
     pub(super) async fn retry_long<T, F: Future<Output = Result<T, Failure>>>(
         &self,
         verb: &str,

@@ -8,7 +8,7 @@ use reqwest::{Response, StatusCode};
 
 use crate::error::storage::Failure;
 
-/// Timeout for a response to begin, and then for each further chunk of it.
+/// Timeout for a small request and its entire response. In a download, it applies to each chunk separately.
 pub(super) const RESPONSE_TIMEOUT_MS: u64 = 30_000;
 
 /// The size limit of a response body, except for an object's content. It must fit a page of a listing, which has 1,000

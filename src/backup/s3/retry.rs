@@ -51,7 +51,7 @@ impl Limits {
         CONNECT_TIMEOUT.min(self.stall() / 5 * 2)
     }
 
-    /// Repeats an attempt while its failure is transient.
+    /// Repeats `attempt` while its failure is transient, until the time limit for retries is reached.
     pub(super) async fn retry<T, F: Future<Output = Result<T, Failure>>>(
         self,
         activity: &Activity,

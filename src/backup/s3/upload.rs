@@ -1,11 +1,11 @@
 //! Streams a backup into an S3 object, as a multipart upload.
 //!
 //! The node that sends a backup aborts it if the receiver stops reading. So even while the store is slow or a part is being
-//! retried, the upload keeps accepting bytes at a low rate, and queues them.
+//! retried, the upload keeps accepting bytes at a low rate, until its queue is full.
 //!
 //! # Invariants
 //!
-//! - At most `PARTS_QUEUED_MAX_COUNT` parts are in memory, and nothing is written to disk.
+//! - Memory holds at most `PARTS_QUEUED_MAX_COUNT` parts, besides the part that is being filled. Nothing is written to disk.
 //! - The object appears only when all parts are stored. The store checks each part against its MD5.
 
 use std::collections::VecDeque;
@@ -166,8 +166,9 @@ impl Upload {
         match object.retry_long("complete the upload of", &activity, attempt).await {
             Ok(_) => {
                 let verified = self.verify().await;
-                // Delete an object that differs from what was uploaded, because `--keep` would count it as a backup. If the
-                // deletion fails, the returned error asks the operator to delete the object.
+                // Delete an object that differs from what was uploaded, because `--keep` would count it as a backup. Leave it if
+                // an object with this name may have existed before. The returned error asks the operator to delete the object if
+                // it is still there.
                 if matches!(verified, Err(StorageError::NotAsUploaded { .. })) && !self.may_replace {
                     object.delete().await.ok();
                 }

@@ -89,15 +89,15 @@ impl Size {
 pub struct Tally {
     /// The revision of the data that is restored. It is `None` if that data comes from a file that `aspen export` wrote.
     pub source_revision: Option<Revision>,
-    /// The cluster's revision before the restore, taken when the command began to compare the source with the cluster's keys.
+    /// The cluster's revision before the restore, taken when the command began to read the cluster's current keys.
     pub previous_revision: Revision,
     /// The revision of this command's last write. It equals `previous_revision` if nothing was written.
     pub revision: Revision,
     pub writes: u64,
     pub counts: BTreeMap<Action, u64>,
     pub granted_leases: u64,
-    /// The number of keys that an import leaves alone because they have a lease in the cluster. `counts` includes them under
-    /// `keep_changed` or `conflict`.
+    /// The number of keys in the imported file that are left alone because they have a lease in the cluster. `counts` includes
+    /// them under `keep_changed` or `conflict`.
     pub leased_keys: u64,
     /// The range of revisions that this command has written. It is `None` if the command wrote nothing, or if another client
     /// wrote between two of its writes.
@@ -128,10 +128,12 @@ pub struct Plan {
     pub tally: Tally,
     pub rules: Rules,
     pub selectors: Vec<Selector>,
-    /// The requested keys, prefixes and patterns that match no key in the source. They are probably mistyped.
+    /// The requested keys, prefixes and patterns that match no key in the source. They are probably mistyped. If
+    /// `Rules::may_empty` is true, those that match a key in the cluster are not listed.
     pub unmatched: Vec<Selector>,
     /// The first key to be changed that the user may have selected by accident, and the number of such keys. Such a key matches
-    /// only a prefix that ends in the middle of a path segment, as `shop-test` matches the prefix `shop`.
+    /// only a prefix that ends in the middle of a path segment, as `shop-test` matches the prefix `shop`. It is set only with
+    /// `--replace`.
     pub neighbours: Option<(Bytes, u64)>,
     /// The first key that makes an undo fail, because a later revision has written it again.
     pub refused_key: Option<Bytes>,

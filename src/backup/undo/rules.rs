@@ -14,8 +14,8 @@ pub enum Action {
     Delete,
     /// Nothing is written, because the key already has the value and the lease that would be restored.
     Unchanged,
-    /// The key is left alone although it differs from the source, because only `--replace` would overwrite it. In an undo, this
-    /// means that a later revision has changed the key.
+    /// The key is left alone although it differs from the source, because neither `--replace` nor an import's `--overwrite` was
+    /// given. In an undo, this means that a later revision has changed the key.
     KeepChanged,
     /// The key is left alone although the source lacks it, because only `--replace` would delete it.
     KeepNew,
@@ -91,7 +91,7 @@ impl Rules {
     }
 
     /// Decides what happens to a key, given its row in the source (`old`) and in the cluster (`now`). `began` is the cluster's
-    /// revision when the command began. Returns `None` for a key that the restore ignores.
+    /// revision when the command began to read the cluster's keys. Returns `None` for a key that the restore ignores.
     pub(super) fn decide(
         self,
         old: Option<&KeyValue>,

@@ -1,4 +1,5 @@
-//! `aspen backup --list`: lists the backups and backup chains in a directory. It reads only the names of their files.
+//! `aspen backup --list`: lists the backups and backup chains in a directory. It goes by the names and sizes of their files, and
+//! does not verify their contents.
 
 use aspen_backup::chain::{self, Chain, Hole};
 use aspen_backup::destination::Destination;

@@ -8,7 +8,7 @@ use super::call::{split_flag, without_password};
 use crate::args::{Cli, Globals};
 use crate::hints::{Reach, Words, quoted};
 
-/// The global flags of `aspen` that take a value.
+/// The global flags of `aspen` that take a value, except `--user`, whose value may contain a password and is handled separately.
 const OWN: [&str; 8] = [
     "--addr",
     "--cluster-id",
@@ -31,7 +31,7 @@ pub(super) struct Connection {
     /// The global flags on the command line that only `etcdctl` supports, such as `--hex`. If there are any, the user is advised
     /// to run an `etcdctl` command that includes them.
     foreign: Words,
-    /// Messages to print for the user: one for each flag on the command line that `aspen` does not have.
+    /// Messages to print for the user: one for each global flag on the command line that `aspen` does not have.
     pub(super) notes: Vec<String>,
 }
 

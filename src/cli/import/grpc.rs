@@ -1,6 +1,6 @@
 //! One gRPC connection to the etcd that is imported (the source). hyper provides HTTP/2, and tonic decodes the responses.
 //!
-//! This module neither retries calls nor limits their time. The caller sets every timeout.
+//! This module neither retries calls nor limits their time. The caller sets each call's timeout.
 
 use std::convert::Infallible;
 use std::error::Error;

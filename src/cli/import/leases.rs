@@ -2,9 +2,9 @@
 //!
 //! # Invariants
 //!
-//! A copied lease lives as long as the original does in the source. The import renews the copy, because applications do not
-//! until they switch to the destination cluster. If the copy expires anyway, it is recorded as lost, and its keys are copied
-//! again.
+//! While the import runs, it keeps a copied lease alive at least until the original ends in the source. The import renews the
+//! copy, because applications do not until they switch to the destination cluster. If the copy expires anyway, it is recorded as
+//! lost, and its keys are copied again.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,6 +1,7 @@
-//! Copies the source etcd's changes to the destination cluster with ordinary transactions. This is the fallback if the
-//! destination cannot keep the source's revision numbers, because it uses the Hiqlite backend or has a member with an older
-//! build. The writer remembers every key that it has written, to detect writes by other clients.
+//! Copies the source etcd's changes to the destination cluster with ordinary transactions, which do not keep the source's
+//! revision numbers. This is the fallback if the destination uses the Hiqlite backend or has a member with an older build, or if
+//! the user lacks the permission to restore. The writer remembers every key that it has written, to detect writes by other
+//! clients.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -14,7 +15,8 @@ use bytes::Bytes;
 use super::watch::kv;
 use crate::error::CliError;
 
-/// The limits of one transaction: the number of its operations, and the total bytes of its keys and values.
+/// The limits of one transaction: the number of its operations, and the total bytes of its keys and values. A single change that
+/// exceeds the byte limit gets a transaction of its own.
 const WRITE_MAX_OPS: usize = 100;
 const WRITE_MAX_BYTES: usize = 512 * 1024;
 

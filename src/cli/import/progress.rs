@@ -10,7 +10,7 @@ use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 /// are printed only if there is no terminal for a progress bar.
 const PASS_LINE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Pause between two progress lines while the source's changes are mirrored, which may go on for days.
+/// Minimum interval between progress lines while the source's changes are mirrored, which may go on for days.
 const MIRROR_LINE_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(super) struct Progress<'t> {

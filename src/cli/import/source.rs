@@ -36,7 +36,7 @@ use crate::error::CliError;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Longest time to wait for an unavailable source during the initial copy, unless `--timeout` is set. The copy is uploaded as a
-/// restore, which the destination cluster discards after it has been idle for twice this time.
+/// restore, and the destination cluster discards a restore that has been idle for twice this time.
 const COPY_OUTAGE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Longest time to wait for an unavailable source at the end of the import. It is short, because the applications are stopped by

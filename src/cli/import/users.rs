@@ -34,8 +34,8 @@ impl Users {
         self.found.as_ref().cloned().unwrap_or_default()
     }
 
-    /// Prints which of the source's users and roles were copied, and what the operator must still do: set passwords and enable
-    /// authentication.
+    /// Prints how many of the source's users and roles were copied, and which were skipped. Also prints what the operator must
+    /// still do: set passwords and enable authentication.
     pub(super) fn explain(&self, terminal: &mut Terminal<'_>, report: &RestoreReportForm) {
         if let Err(error) = &self.found {
             terminal.note(&format!("warning: users and roles were not copied: {error}"));

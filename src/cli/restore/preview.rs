@@ -1,4 +1,5 @@
-//! `aspen restore --dry-run` of an entire backup. If the cluster would refuse the restore, the dry run fails with the same error.
+//! `aspen restore --dry-run` of an entire backup. It checks for reasons to refuse the restore, such as a missing permission, and
+//! fails with the error that the restore would get.
 //!
 //! The dry run must never begin a restore, because that would discard the upload of any other restore in progress.
 

@@ -50,7 +50,8 @@ fn texts(action: Action, plan: &Plan) -> (&'static str, &'static str) {
 }
 
 /// Prints the changes of `plan`, and then a summary. It lists keys that differ between the source and the cluster, and keys that
-/// an undo has skipped, each with its action. Values may be secrets, so they are shown only with `--diff`.
+/// an undo has skipped, each with its action. JSON output has that list only for a dry run or an undo. Values may be secrets, so
+/// they are shown only with `--diff`.
 pub(super) fn print(terminal: &mut Terminal<'_>, plan: &mut Plan) -> Result<(), CliError> {
     if terminal.is_json() {
         let has_list = plan.rules.is_dry_run || plan.rules.is_undo();

@@ -53,9 +53,9 @@ pub(super) async fn run(
             .await
             .map_err(explain_compaction)?,
     };
-    // If the backup is a backup chain of this cluster, restore by the same rules as from the cluster's own history. Like that
-    // history, the chain proves which keys did not exist at the chosen time or revision. A backup that was opened with `--at` or
-    // `--rev` is always a chain.
+    // If a backup of this cluster was opened with `--at` or `--rev`, restore by the same rules as from the cluster's own
+    // history. Such a backup is always a backup chain. Like the history, a chain proves which keys did not exist at the chosen
+    // time or revision.
     let is_own = old.cluster_id.is_some() && old.cluster_id == client.cluster_id();
     if basis == Basis::Backup && is_own && (args.rev.is_some() || args.at.is_some()) {
         rules.basis = Basis::History;

@@ -1,4 +1,5 @@
-//! The shell's history file. Only its owner can read it, and it never holds a secret ticket, a client's token or a password.
+//! The shell's history file. Only its owner can read it. A line is not saved if a join ticket, a client's token or a password
+//! argument is detected in it.
 
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;

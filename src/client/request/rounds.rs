@@ -1,13 +1,14 @@
 //! Sends a request to one member after the other until it is answered. If a member names the leader, the leader is asked next.
 //! One pass over all addresses is called a round.
 //!
-//! A request that may have reached a node is sent again only if its [`Repeat`] allows that. Once a write may have reached a
-//! node, any failure of it is reported as an unknown outcome.
+//! A request that may have taken effect is sent again only if its [`Repeat`] allows that. If a change to keys or to the
+//! cluster's configuration fails after an attempt that may have taken effect, the error reports an unknown outcome.
 //!
 //! # Invariants
+//!
 //! - A call ends at its deadline, or earlier if a retry is unlikely to help ([`RetryBudget`]).
-//! - Each round asks each address, and each leader that a member names during the round. Between rounds the call pauses, longer
-//!   each time.
+//! - Unless the call ends first, a round asks each address, and each leader that a member names during the round. Between rounds
+//!   the call pauses, with exponential backoff.
 //! - Only a [`Repeat::Concurrently`] request has several attempts in flight.
 //! - A further attempt uses a new connection, unless the member was only busy.
 
@@ -32,7 +33,7 @@ use crate::{Address, ClientError, Effect};
 /// Pause after the first round over all addresses. It doubles with each round, up to `BACKOFF_MAX_MS`.
 const BACKOFF_MIN_MS: u64 = 20;
 
-/// Longest pause between two rounds.
+/// Longest pause between two rounds, before jitter is added.
 const BACKOFF_MAX_MS: u64 = 1_000;
 
 /// If a member has not answered a read or a lease renewal after this time, the client also sends the request to the next member.
@@ -52,7 +53,7 @@ type Judge<R> = fn(Option<StatusCode>, &Address, Attempt) -> RetryDecision<R>;
 #[derive(Default)]
 struct Progress {
     tried: Vec<Address>,
-    /// Whether any attempt reached a node, or a proxy in front of one.
+    /// Whether any attempt may have reached a node of the client's cluster, or a proxy in front of one.
     has_reached_node: bool,
     /// How likely a retry is to succeed, judged by the most promising attempt in the latest pass over the addresses.
     outlook: RetryOutlook,

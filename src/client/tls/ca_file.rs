@@ -55,7 +55,7 @@ impl CaFile {
     ///
     /// # Errors
     ///
-    /// If the file cannot be read, or a certificate in it is malformed.
+    /// If the file cannot be read, has a malformed certificate, or has no certificate.
     pub fn read(path: &Path) -> Result<Self, TlsFileError> {
         let mut file = Self::default();
         for (before, certificate) in read_certificates(path)?.into_iter().enumerate() {

@@ -122,11 +122,11 @@ impl Policy {
 
         let steady = Duration::from_millis(if priority(own) == 0 { STEADY_AT_ZERO_MS } else { STEADY_MS });
         let allowed = || fit.iter().filter(|(id, _)| !self.is_backing_off(*id, priority(own), now));
-        // Consider only the voters with the highest priority, even if they all must still wait to have been fit for `steady`.
+        // Consider only the voters with the highest priority, even if none of them has been fit for as long as `steady` yet.
         // Transferring to a lower-priority voter now would require a second transfer later.
         let highest = allowed().map(|(_, report)| priority(report)).max()?;
         let successor = allowed().find(|(id, report)| {
-            // Count at most the voter's uptime as time that it has been fit to lead, because it may have restarted between two polls.
+            // The voter may have restarted between two polls, so cap `fit_for` at its uptime.
             let fit_for = (now - self.fit_since[id]).min(Duration::from_secs(report.uptime_s));
             priority(report) == highest && fit_for >= steady
         });

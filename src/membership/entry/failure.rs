@@ -5,7 +5,8 @@ use std::time::Duration;
 use aspen_model::{ClusterId, JoinRefusal, NodeId};
 
 /// How long a new node tries to get an ID with its join ticket. If that fails, the node may try to join through the host names
-/// in `initial_cluster`, or by its key. Each of these fallbacks has the same timeout.
+/// in `initial_cluster`, for the same time again. It may also ask for an ID by its key; `Newcomer::apply_by_key` decides for how
+/// long.
 pub(super) const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why a new node was not admitted.
@@ -79,6 +80,7 @@ pub enum Failure {
     /// A running node failed to write one of these to its data directory:
     ///
     /// - The public keys that it found at the host names in `initial_cluster`.
+    /// - The updated list of initial members.
     /// - The record that the directory is a copy of another node's.
     /// - The record that the node no longer holds writes which its cluster lacks.
     #[error("{0}")]

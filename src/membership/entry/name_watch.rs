@@ -1,7 +1,8 @@
 //! Tracks which member answers at each host name in `initial_cluster`, by polling the names.
 //!
 //! A name is polled often while its member is unknown or not connected. Such a poll also lets a new node at that host learn its
-//! own name. The other names are polled at startup, when a member connects or changes its address, and once a minute.
+//! own name. All names are polled at startup, after a reload, when a member connects or changes its address, and once a minute.
+//! They are polled more often while a name does not lead to its recorded member.
 //!
 //! # Invariants
 //! A node changes its stored list of initial members only if it has no Raft log, and all initial members answer that they have

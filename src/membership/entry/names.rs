@@ -3,7 +3,8 @@
 //!
 //! # Invariants
 //!
-//! - A member loses its host name only in exchange for another one. Stale DNS therefore leaves no member without a name.
+//! - While `initial_cluster` lists a member's host name, a poll takes that name from the member only in exchange for another
+//!   one. Stale DNS therefore leaves no member without a name.
 //! - Knowing the cluster secret does not admit a key that an operator has removed.
 
 use std::collections::BTreeSet;

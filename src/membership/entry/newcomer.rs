@@ -201,8 +201,8 @@ impl Newcomer {
                 ..
             }
         );
-        // A machine that runs a relay server keeps trying, because the members may have no leader until they have reconnected
-        // through that relay.
+        // A machine that runs a relay server does not give up at once, because the members may have no leader until they have
+        // reconnected through that relay.
         let until = if is_member || cx.settings.serves_relay { cx.now + JOIN_TIMEOUT } else { cx.now };
         let application = Stopped::application(cx, Cause::Empty, Held::default());
         let request = Request {

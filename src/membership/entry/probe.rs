@@ -8,8 +8,8 @@ use aspen_store::testing::planted::{self, Bug};
 
 use crate::application::Cause;
 
-/// How long the search for members waits for more answers after one member has answered. It waits because the other nodes may
-/// belong to a different cluster.
+/// How long a probe waits for more answers once it has found a member that the machine can ask for a node ID. It waits because
+/// the other nodes may belong to a different cluster.
 pub const OTHERS_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// A member that has answered a probe.
@@ -25,8 +25,8 @@ pub struct Found {
     pub knows_caller: bool,
 }
 
-/// A search for members that this machine can ask for a new node ID. The driver, which does the I/O, asks the nodes in `nodes`
-/// and any others that it knows which cluster they belong to.
+/// A search for members that this machine can ask for a new node ID. The driver, which does the I/O, contacts the nodes in
+/// `nodes` and any others that it knows. It asks each node which cluster that node belongs to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Probe {
     /// The nodes to ask, collected from the data directory, the setting `peers` and the join ticket.

@@ -36,7 +36,7 @@ pub enum DeclareError {
     /// The configuration names a node that has been removed from the cluster.
     #[error("node {0} ({1}) was removed from the cluster: remove it from `peers`")]
     Removed(NodeId, PublicKey),
-    /// The configuration names more nodes than can be stored.
+    /// This node already knows so many nodes that the setting `peers` may add no more.
     #[error("this node already knows {0} others, which is the limit")]
     TooMany(usize),
     /// The declaration gives a known key a different node ID.

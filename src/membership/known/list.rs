@@ -60,12 +60,12 @@ pub struct AppliedPeers {
     pub replaced: Vec<PublicKey>,
 }
 
-/// Fails if any entry of `peers` was ignored, unless the entry only has this node's own key under another ID. This is meant for
-/// a node that is in no cluster yet. Such a node has no membership from which to learn whether the entry is wrong.
+/// Fails if any entry of `peers` was ignored. An entry that has this node's own key under another ID does not count. This is
+/// meant for a node that is in no cluster yet. Such a node has no membership from which to learn whether an entry is wrong.
 ///
 /// # Errors
 ///
-/// The reason why the first such entry was ignored.
+/// The reason why the first entry that counts was ignored.
 pub fn refuse_contradictions(ignored: &[IgnoredPeer]) -> Result<(), DeclareError> {
     // An entry with this node's key under another ID is tolerated, because a key may be added to the cluster again under a new ID.
     let contradiction = ignored.iter().find(|entry| !matches!(entry.reason, DeclareError::EntryOwnKey(_)));

@@ -2,10 +2,10 @@
 //!
 //! # Invariants
 //!
-//! - A voter without a list counts neither for nor against a machine. No member is removed while a running voter has not
+//! - A voter without a list counts neither for nor against a machine. The lists remove no member while a running voter has not
 //!   reported its settings.
 //! - The lists remove a member only if the cluster has recorded that it was once listed. A member that was taken off the lists
-//!   before the upgrade to this version has no such record, so an upgrade removes no member.
+//!   before the cluster kept such records has none, so an upgrade removes no member.
 
 use aspen_model::{Declaration, Listed, PublicKey};
 use aspen_store::mvcc::machine::Machine;

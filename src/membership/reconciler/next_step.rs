@@ -3,12 +3,12 @@
 //!
 //! # Invariants
 //!
-//! - No member is removed only because it is unresponsive. Its machine must have joined again, or it must have been taken off
-//!   the member lists.
-//! - A voter that was taken off the lists is removed only in two cases: a listed learner replaces it, or the lists name fewer
-//!   voters than have joined through them. So a mistyped entry removes no member, and only a shorter list lowers the number of
-//!   failures that the cluster survives.
-//! - After a promotion to three or more voters, the cluster survives the loss of the promoted node.
+//! - No member is removed only because it is unresponsive. Its removal must have been requested, its machine must have joined
+//!   again, or it must have been taken off the member lists.
+//! - Taking a voter off the lists removes it only in two cases: a listed learner replaces it, or the lists name fewer voters
+//!   than have joined through them. So a mistyped entry removes no member, and only a shorter list lowers the number of failures
+//!   that the cluster survives.
+//! - After a promotion that results in three or more voters, the cluster survives the loss of the promoted node.
 
 use std::collections::{BTreeMap, BTreeSet};
 

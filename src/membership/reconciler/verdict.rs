@@ -1,5 +1,5 @@
 //! Decides how the leader answers a machine that asks for a new node ID, for example after a data loss. The decision is a pure
-//! function of the leader's view.
+//! function of the request, the leader's view, and the `Dossier` about the machine.
 //!
 //! # Invariants
 //!

@@ -59,7 +59,7 @@ impl Seen {
     }
 }
 
-/// The cluster as its leader sees it in one round of the reconciler. The reconciler makes all of its decisions from this view.
+/// The cluster as its leader sees it in one round of the reconciler. The reconciler chooses the next membership change from this view.
 #[derive(Clone, Debug, Default)]
 pub struct View {
     pub leader: NodeId,

@@ -50,7 +50,8 @@ pub struct Record {
     /// again with the same key.
     pub(super) own: BTreeMap<Recovery, Vec<Peer>>,
     pub(super) heard: BTreeMap<Recovery, Heard>,
-    /// For each member, when this node first connected to that member's latest process.
+    /// For each member, when this node last connected to a new process of that member. After this node restarts, every process
+    /// counts as new.
     pub(super) seen_at_ms: BTreeMap<PublicKey, u64>,
     pub(super) quorum_ms: Vec<RangeInclusive<u64>>,
 }

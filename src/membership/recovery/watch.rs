@@ -51,8 +51,7 @@ pub struct Own {
     pub key: PublicKey,
     /// The key and the node ID of each other member, according to this node's log.
     pub members: BTreeMap<PublicKey, NodeId>,
-    /// Those keys in [`Watch::recovered_keys`], the nodes on which `aspen-node recover` has run, that this node has ever known
-    /// as members.
+    /// The keys of recovered nodes ([`Watch::recovered_keys`]) that this node has ever known as members.
     pub past_members: BTreeSet<PublicKey>,
     /// Whether this node's settings list the cluster's members.
     pub has_list: bool,
@@ -128,7 +127,8 @@ impl Watch {
         }
     }
 
-    /// Handles an event. Returns whether a decision about a recovery has changed, in which case the caller must notify the members.
+    /// Handles an event. Returns whether this node has changed its decision about a recovery, in which case the caller must
+    /// notify the members. Adopting `Keep` from another member's notice does not count as a change.
     pub fn step(&mut self, own: &Own, event: Event<'_>) -> bool {
         match event {
             Event::Checked { since_ms, connected, quorum_age_ms } => {

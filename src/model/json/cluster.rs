@@ -86,7 +86,7 @@ pub struct AddLearnerForm {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ChangeMembershipForm {
-    /// The voters after the change. If it is absent, the current voters stay, except those in `remove`.
+    /// The new set of voters, to which `promote` and `remove` are then applied. If this field is absent, the current voters are used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub voters: Option<BTreeSet<NodeId>>,
     /// Members to promote to voters. They are added to the set in `voters`, or to the current voters if `voters` is absent.

@@ -14,7 +14,8 @@ pub struct DuForm {
 }
 
 /// The reply to `POST /du`: the sizes of the keys that have the requested prefix. The lists `prefixes` and `largest_keys` hold
-/// only the largest rows, in descending order of size. A row's size includes earlier versions that are not compacted yet.
+/// only the largest rows, in descending order of size. The size that ranks a row includes earlier versions that are not
+/// compacted yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct DuReplyForm {

@@ -1,4 +1,5 @@
-//! The JSON bodies of `POST /restore`, which runs one step of a restore. These are always sent in base64:
+//! The JSON bodies of `POST /restore`, which runs one step of a restore, and of `POST /backup/stored`, `POST /backup/progress`
+//! and `GET /backup/catalog`. The following data is always sent in base64:
 //!
 //! - a backup's keys and values (its rows)
 //! - a backup's catalog: its leases, users, roles and clients

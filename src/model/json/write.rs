@@ -164,7 +164,7 @@ pub enum OpForm {
     Delete(GetForm),
     /// Delete all keys with a prefix.
     DeletePrefix(PrefixForm),
-    /// Delete the keys of a span.
+    /// Delete a range of keys.
     DeleteRange(DeleteRangeForm),
     /// Read a key.
     Get(GetForm),

@@ -17,7 +17,7 @@ pub struct WriteReplyForm {
     pub revision: u64,
     /// Whether all comparisons of the transaction were true. It is also true for a write without comparisons.
     pub succeeded: bool,
-    /// One result for each operation that ran.
+    /// One result for each put, delete or read that ran. It is empty for a compaction.
     pub results: Vec<OpResultForm>,
     /// Whether the write was a retry that the cluster had already applied. If so, this is the stored reply to the earlier
     /// attempt with the same session and sequence number.

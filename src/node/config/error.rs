@@ -198,7 +198,8 @@ pub enum ConfigError {
         /// The variable's name.
         variable: String,
     },
-    /// The HTTP address can be reached from other machines, but no token is configured. Anyone on the network could read and write.
+    /// The HTTP address can be reached from other machines, but neither a token nor `client_ca` is configured. Anyone on the
+    /// network could read and write.
     #[error(
         "http_addr = {http_addr}, set by {origin}, can be reached from other machines, and \
          http_token_file is not set, so anyone on the network could read and write. Set http_token_file to a \

@@ -116,6 +116,8 @@ impl EtcdFlags {
     }
 
     /// Returns an error message if etcd's flags and the node's settings disagree on whether TLS or client authentication is on.
+    /// It also returns one if `--listen-client-urls` has only a Unix socket, and the TCP port that the node opens anyway would
+    /// be unprotected.
     pub(crate) fn contradiction(&self, config: &Config) -> Option<&'static str> {
         let (has_certificate, has_client_ca) = (config.tls_cert.is_some(), config.client_ca.is_some());
         let urls = self.listen_client_urls.as_ref();

@@ -390,7 +390,8 @@ pub const KEYS: &[Key] = &[
         .allows("{min} to {max} milliseconds")
         .description("The longest time between two durable checkpoints of the state. After a crash, the \
             node replays newer writes from its log, so this setting does not affect durability."),
-    // The minimum ensures that a single write cannot use up the reserve. The maximum catches values given in the wrong unit.
+    // The minimum is several times the default size limit of a request, so that one ordinary write does not use up the reserve.
+    // The maximum catches values given in the wrong unit.
     Key::new("storage_options.disk_reserve_bytes", Kind::Number(8 * MIB..=TIB),
             Default::Unset { example: "1073741824" })
         .allows("{min} to {max} bytes")

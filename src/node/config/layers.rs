@@ -206,8 +206,8 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<Layer, ConfigError> {
     Ok(layer)
 }
 
-/// Converts the TOML parser's error to a `ConfigError`. If the line with the error has a non-ASCII character that looks like an
-/// ASCII one, the result names that character.
+/// Converts the TOML parser's error to a `ConfigError`. Three cases get a specific error, in this order: the file looks like
+/// etcd's, the faulty line may hold a password, or that line has a non-ASCII character that looks like an ASCII one.
 fn syntax_error(path: &Path, text: &str, source: toml::de::Error) -> ConfigError {
     let path = path.to_owned();
     if advice::is_configuration(text) {

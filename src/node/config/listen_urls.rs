@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use crate::config::listen_addr::{self, covers, is_loopback};
 
-/// A parsed list of URLs to listen on. An address is left out if a wildcard address in the same list already covers it.
+/// A parsed list of URLs to listen on. An address is left out if a wildcard address in the list covers it and has the same scheme.
 #[derive(Clone, Debug, Default)]
 pub struct ListenUrls {
     /// The TCP addresses. The node advertises the first one, so they are sorted by preference: addresses with TLS come first,

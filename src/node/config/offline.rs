@@ -13,7 +13,8 @@ use super::{ConfigError, bad_value, layers};
 ///
 /// # Errors
 ///
-/// If the file cannot be read or has an unknown key, or the value is not a path.
+/// If the file cannot be read or parsed, or has an unknown key. Also if a setting's environment variable is not UTF-8, or
+/// `data_dir` is not a path.
 pub fn configured_data_dir(
     file: &Path,
     environment: &[(OsString, OsString)],

@@ -146,8 +146,9 @@ impl Driver<'_> {
         Ok(Event::Probed(found, blocking(move || markers::read(&RealDisk, &dir)).await))
     }
 
-    /// Resolves the host names in the settings `peers` and `initial_cluster`, and returns the key and addresses of each node
-    /// found there.
+    /// Resolves the host names in the settings `peers` and `initial_cluster`, and returns nodes with their keys and addresses. A
+    /// host in `peers` gets the key from its entry. A host in `initial_cluster` is called, and yields the other nodes that
+    /// answer there.
     async fn nodes_at_host_names(&self) -> Result<Vec<NodeInfo>, NodeError> {
         let settings = self.settings.borrow().clone();
         let mut hosts = Vec::new();

@@ -114,8 +114,9 @@ impl Starting {
     ///
     /// # Errors
     ///
-    /// - `NodeError::TaskFailed` with the text of `failure`, if the node cannot be made usable.
+    /// - `NodeError::TaskFailed` with the text of `failure`, if the node cannot recover from that failure.
     /// - [`NodeError::Restart`] if the machine has obtained a new ID, and the process must restart to use it.
+    /// - The error of any step that fails, such as binding the temporary endpoint.
     pub async fn heal(mut self: Box<Self>, failure: Option<String>) -> Result<Option<String>, NodeError> {
         self.failure.clone_from(&failure);
         let directory = Metadata::read_only(self.dir()).ok().flatten().as_ref().map(facts::directory);

@@ -26,7 +26,8 @@ impl Process {
         })
     }
 
-    /// Appends the process metrics to `text` in the Prometheus text format, under the names that Prometheus' own client libraries use.
+    /// Appends the process metrics to `text` in the Prometheus text format. Except for the uptime, they have the names that
+    /// Prometheus' own client libraries use.
     pub(super) fn render(&self, text: &mut String, started_at_s: f64, uptime_s: f64) {
         let Self { resident_bytes, cpu_s, open_fds } = self;
         let max_fds = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);

@@ -1,7 +1,7 @@
 //! Notifies systemd of the node's state: ready, status, reloading, alive and stopping. Without systemd, the calls do nothing.
 //!
-//! A node sends watchdog keep-alives only while Raft's core task answers a test request. If that task hangs or the process is
-//! suspended, systemd restarts the node after the unit's `WatchdogSec`.
+//! Once a node on the Raft backend has started, it sends watchdog keep-alives only while Raft's core task answers a test
+//! request. If that task hangs or the process is suspended, systemd restarts the node after the unit's `WatchdogSec`.
 //!
 //! # Invariants
 //!

@@ -52,7 +52,7 @@ pub(crate) struct Member<'a> {
     pub systemd: Option<Systemd>,
 }
 
-/// Starts all background tasks of a Raft member.
+/// Starts the background tasks of a Raft member: those for storage, membership, addresses, the process and users.
 pub(crate) fn start(tasks: &Tasks<'_>, member: &Member<'_>) {
     storage(tasks, member);
     membership(tasks, member);

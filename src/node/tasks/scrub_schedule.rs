@@ -8,8 +8,8 @@ use aspen_store::integrity::scrub::Scrubber;
 use aspen_store::limits::SCRUB_STEP_MAX_BYTES;
 use futures::future::pending;
 
-/// The delay from the node's start to its first scrub, which lets the node catch up with the leader first. That scrub checks the
-/// data that was not checked when the store was opened.
+/// The delay from the node's start to its first scrub, unless the scrub interval is shorter. The delay lets the node catch up
+/// with the leader first. The first scrub checks the data that was not checked when the store was opened.
 const SCRUB_FIRST_AFTER_S: u64 = 60;
 
 /// The read rate limit of a scrub. It is a tenth of the read speed of the slowest disk in use, and costs a few percent of one

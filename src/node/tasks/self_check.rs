@@ -1,5 +1,5 @@
-//! Periodically checks for problems of this machine that no other member can see, such as expiring certificates or a full disk.
-//! Each problem is logged once.
+//! Periodically checks for problems that are local to this machine, such as expiring certificates or a full disk. A problem is
+//! logged when it appears, and not at every check.
 
 use std::fs;
 use std::os::unix::fs::FileTypeExt;
@@ -151,9 +151,9 @@ fn kept_copies(node: &str, dir: &Path) -> Option<Finding> {
     Some(Finding::new(Severity::Note, "kept_copies", message, action))
 }
 
-/// Like `kept_copies`, reports old copies of data in the data directory, but advises moving or deleting their `set-aside`
-/// subdirectory right away. The usual advice is to delete the copies once the cluster is healthy, but a full disk keeps the
-/// cluster from becoming healthy.
+/// Like `kept_copies`, reports old copies of data in the data directory. If some are in the `set-aside` directory, it advises
+/// moving or deleting that directory right away. The usual advice is to delete the copies once the cluster is healthy, but a
+/// full disk keeps the cluster from becoming healthy.
 fn kept_copies_on_full_disk(node: &str, dir: &Path) -> Option<Finding> {
     let finding = kept_copies(node, dir)?;
     Some(Finding { action: set_aside_advice(dir).unwrap_or(finding.action), ..finding })

@@ -2,7 +2,8 @@
 //!
 //! An election needs three disk syncs in a row before the winner's first heartbeat. On slow disks, openraft's timers would start
 //! the next election meanwhile. So after a node has saved a vote, it neither requests nor grants pre-votes for a while. That
-//! pause is `SYNCS_AFTER_VOTE_COUNT` times as long as the save took, so on a fast disk it ends long before any timer fires.
+//! pause is up to `SYNCS_AFTER_VOTE_COUNT` times as long as the save took, so on a fast disk it ends long before any timer
+//! fires.
 //!
 //! # Invariants
 //!

@@ -12,7 +12,8 @@ use crate::RaftHandle;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fitness {
     Fit,
-    /// The node's disk is full or slow, so it campaigns only if the other voters have elected no leader for a while.
+    /// The node's disk is full or slow, so it does not campaign. If the other voters elect no leader for a while, the disk
+    /// monitor changes its fitness to `Fit`.
     LastResort,
     Unfit,
 }

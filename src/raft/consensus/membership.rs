@@ -1,11 +1,12 @@
 //! Changes the cluster's membership. These functions run on the leader itself.
 //!
 //! # Invariants
+//!
 //! - A node becomes a voter only if its log has all entries that the leader had a few seconds ago. So a node that was added with
 //!   a mistyped address never counts towards a quorum.
 //! - A change of the voters passes through a joint membership, so it needs a majority of the old voters and a majority of the
 //!   new voters.
-//! - Only a committed membership is reported as the result of a change.
+//! - `add_learner` and `change` report only a committed membership as their result.
 //! - The last voter is never removed. A change that would leave no responsive majority is refused, unless it is forced.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,7 +44,8 @@ type Written = Result<ClientWriteResponse<TypeConfig>, WriteError>;
 /// Bootstraps a cluster whose voters are this node and `others`. Only one of these nodes may call this.
 ///
 /// # Errors
-/// [`ClusterError::AlreadyInitialized`].
+///
+/// [`ClusterError::AlreadyInitialized`]. It also fails if Raft has stopped.
 pub async fn init(raft: &RaftHandle, own: Peer, others: Vec<Peer>) -> Result<(), ClusterError> {
     let node_id = own.node_id;
     let members = others.into_iter().chain([own]).map(|peer| (peer.node_id, peer.info));
@@ -103,8 +105,9 @@ async fn gone(raft: &RaftHandle, node_id: NodeId) -> ClusterError {
 /// - [`ClusterError::NoVoters`] if no voter would remain.
 /// - [`ClusterError::UnknownNode`] if the change names a node that is not a member.
 /// - [`ClusterError::CatchingUp`] or [`ClusterError::Unreachable`] if a new voter has not caught up.
+/// - `ClusterError::QuorumAtStake` if the change would leave no responsive majority, and is not forced.
 ///
-/// It also fails if the leadership is lost.
+/// It also fails if the leadership is lost, another change is in progress, or the change is not committed in time.
 pub async fn change(raft: &RaftHandle, change: MembershipChange) -> Result<MembershipChanged, ClusterError> {
     finish_joint(raft).await?;
     let checked = observe::metrics(raft);

@@ -95,8 +95,8 @@ impl Sequencer {
 
     /// Spawns a task that runs `operation` and sends its result to `reply`. This call does not wait.
     ///
-    /// If another operation is in progress, `reply` gets `ChangeInProgress` at once. The exception is a caller's operation that
-    /// arrives during an automatic one: it runs afterwards.
+    /// If another operation is in progress, `reply` gets `ChangeInProgress` at once. The exception is the first operation that a
+    /// caller requests during an automatic one: it runs afterwards.
     pub fn begin(&self, operation: Operation, reply: OperationReply) {
         let is_requested = operation.is_requested();
         let lock = if is_requested { &self.requested } else { &self.change };

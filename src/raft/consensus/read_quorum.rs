@@ -28,7 +28,7 @@ use tokio::time::Instant;
 use super::quorum_clock::QuorumClock;
 
 /// Margin in the time that a leader waits for the fastest voters to confirm its leadership for a read. It waits for twice the
-/// fastest voter's last round trip plus this margin, and then asks all other voters too.
+/// fastest voter's last round trip plus this margin, up to `ASK_ALL_AFTER_MAX`. Then it asks all other voters too.
 const ASK_ALL_MARGIN: Duration = Duration::from_millis(5);
 
 /// The longest time that a leadership confirmation waits for the fastest voters, before it asks all other voters too.

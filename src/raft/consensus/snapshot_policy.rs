@@ -2,11 +2,11 @@
 //!
 //! A snapshot is made after `raft.snapshot_every_entries` entries or `raft.snapshot_every_bytes` bytes. The entry count is
 //! scaled up for a large state, because a member that needs purged entries must be sent the whole state. A snapshot is also made
-//! after the state's file has shrunk, to free the disk space of the old snapshot and the log too.
+//! after a large state file has shrunk by more than half, to free the disk space of the old snapshot and the log too.
 //!
 //! With three or more voters, a snapshot is only a checkpoint of the state, and copies nothing. With fewer voters, it is a full
-//! copy of the state, which the `repair` command needs. A copy is expensive, so it is made only once the log is about as large
-//! as the previous copy.
+//! copy of the state, which the `repair` command needs. A copy is expensive, so it normally waits until the log is about as
+//! large as the previous copy.
 //!
 //! A leader defers snapshots while a member catches up. The snapshot being sent to that member then stays current, and the
 //! entries after it are still in the log when the transfer ends.
@@ -33,8 +33,8 @@ use crate::RaftHandle;
 /// checks at each start, and which a leader sends to followers that were offline.
 pub const SNAPSHOT_EVERY_BYTES: u64 = 128 * 1024 * 1024;
 
-/// How many bytes of log entries to keep after a snapshot has covered them. A follower that was briefly offline can then catch
-/// up from the log, without a snapshot.
+/// The approximate limit on the bytes of log entries that are kept after a snapshot has covered them. These entries let a
+/// follower that was briefly offline catch up from the log, without a snapshot.
 const LOG_KEPT_BEHIND_SNAPSHOT_BYTES: u64 = 64 * 1024 * 1024;
 
 /// Scales the number of entries between snapshots with the size of the state. If the state's file is N times this size, the
@@ -49,8 +49,9 @@ const ENTRIES_FACTOR_MAX: u64 = 10;
 /// times the size of the state file. That lets the member finish if new writes take at most two thirds of the bandwidth to it.
 const CATCH_UP_LOG_FACTOR: u64 = 2;
 
-/// The most entries that may be applied since the last snapshot while the next one is deferred, for example for a member that is
-/// catching up. The limit is needed because the log's in-memory index grows with each entry.
+/// A deferred snapshot is made anyway once this many entries have been applied since the last one, unless `every_entries` is
+/// higher. A snapshot is deferred, for example, for a member that is catching up. The limit is needed because the log's
+/// in-memory index grows with each entry.
 const DEFERRED_MAX_ENTRIES: u64 = 5_000_000;
 
 /// The pause between two checks of whether to make a snapshot or purge the log.
@@ -215,8 +216,8 @@ impl LogBounds {
             // A new snapshot has appeared. Clear `asked_at`, because openraft ignored any snapshot requests while it built this
             // one, so none is pending.
             (self.snapshot, self.asked_at) = (snapshot, None);
-            // On the first check, always request a purge. openraft does not purge the entries covered by the checkpoint that it
-            // finds at startup.
+            // On the first check, request a purge even if the entry size is unknown. openraft does not purge the entries covered
+            // by the checkpoint that it finds at startup.
             let at_start = is_first_check.then_some(LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES);
             let kept = kept_entries(self.at_last_snapshot.unwrap_or(began), now).or(at_start);
             self.since = now;

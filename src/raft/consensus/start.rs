@@ -28,11 +28,11 @@ use super::timed_log::TimedLog;
 use super::timings::RaftTimings;
 use crate::RaftHandle;
 
-/// By default, a node takes a snapshot each time it has applied this many log entries.
+/// The default number of applied log entries between two snapshots. `snapshot_policy.rs` scales it up for a large state.
 pub const SNAPSHOT_EVERY_ENTRIES: u64 = 20_000;
 
 /// How many log entries are kept even though a snapshot covers them. A follower that was briefly away can then catch up from the
-/// log, without a snapshot.
+/// log, without a snapshot. Fewer are kept if the entries are large.
 pub const LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES: u64 = 5_000;
 
 /// openraft considers a new learner caught up if it is at most this many entries behind the leader.

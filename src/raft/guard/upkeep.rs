@@ -3,9 +3,9 @@
 //!
 //! # Invariants
 //!
-//! - Each member gets at most one message per `REACHED_TELL_INTERVAL_MS`, and none while nothing changes. Reads and writes never
-//!   wait for these messages.
-//! - The members' positions are written at most once per `REACHED_SAVE_INTERVAL_MS`, and also when a member has restarted.
+//! - Each member gets at most one message per `REACHED_TELL_INTERVAL_MS`. Once it has answered, it gets none until the position
+//!   changes or the member restarts. Reads and writes never wait for these messages.
+//! - The members' positions are written at most once per `REACHED_SAVE_INTERVAL_MS`, unless a member has restarted, joined or left.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -87,9 +87,9 @@ impl Guard {
         }
     }
 
-    /// Starts an election at once if this node has no leader and has waited long enough since its start. A sole voter need not
-    /// wait, and any other node must have `waited` for a leader's lease. openraft by itself would wait for a whole lease plus an
-    /// election timeout.
+    /// Starts an election at once if this node has no leader and has been running long enough. `waited` is the time since its
+    /// start, and must be at least as long as a leader's lease, unless this node is the sole voter. openraft by itself would
+    /// wait for a whole lease plus an election timeout.
     async fn campaign_if_overdue(&self, waited: Duration) {
         let own = self.own();
         let node_id = own.introduction.node_id;

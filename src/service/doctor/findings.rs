@@ -13,8 +13,8 @@ use super::topology::{Fault, Node, Occupant, Outage, Topology, relays_between};
 use super::{advice, declarations};
 use crate::members::applicant::WAITS_TO_JOIN;
 
-/// The doctor reports a member whose clock differs from this node's by more than this. Consensus and leases do not compare
-/// clocks, but certificate expiry checks need correct clocks.
+/// The doctor reports a member whose clock differs from this node's by more than this plus the measurement error. Consensus and
+/// leases do not compare clocks, but certificate expiry checks need correct clocks.
 const CLOCK_OFFSET_MAX_MS: u64 = 1_000;
 
 /// The doctor reports a member whose average fsync takes longer than this. A spinning disk needs about a third of this time.

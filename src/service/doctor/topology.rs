@@ -2,8 +2,8 @@
 //! relay fails.
 //!
 //! A quorum is left if one healthy voter reaches enough other healthy voters for a majority. A direct path between two remaining
-//! members is assumed to survive the failure. A relayed path survives if its relay does, or if another running member serves a
-//! relay.
+//! members is assumed to survive the failure. A relayed path survives if its relay does, or if both ends can switch to a relay
+//! that another running member serves.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -26,7 +26,7 @@ const LAG_MAX_ENTRIES: u64 = 10_000;
 /// majority, requests would be delayed by about its lag.
 const LAG_MAX_MS: u64 = 5_000;
 
-/// A member is considered running if the leader has heard from it within this time.
+/// A member that has no connection to this node still counts as running if the leader has heard from it within this time.
 const HEARD_WITHIN_MS: u64 = 1_500;
 
 /// What is running at the address of a member that sent no report, as inferred from the connection error.

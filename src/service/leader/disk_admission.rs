@@ -26,8 +26,9 @@ use crate::replica::Replica;
 use crate::retry::Attempt;
 use crate::unreadable;
 
-/// The size up to which a delete counts as small: the bytes of its keys, including overhead. If there is no disk space for a
-/// larger delete, the error is "too large" instead of "disk full". The client library then retries the delete in smaller parts.
+/// The size up to which a delete counts as small: the bytes of its keys, including overhead. If a larger delete has a session
+/// and finds no disk space, the error is "too large" instead of "disk full". The client library then retries the delete in
+/// smaller parts.
 const SMALL_DELETE_MAX_BYTES: usize = limits::DELETE_MAX_KEYS * limits::KV_OVERHEAD_BYTES;
 
 async fn decode(proposal: &Proposal) -> Result<Request, KvError> {
@@ -140,8 +141,8 @@ impl DiskAdmission {
         Err(self.refused(KvError::DiskFull { node_id: *node_id, free_bytes, kept_bytes, needed_bytes }))
     }
 
-    /// Decides what happens to a write for which this leader has no disk space. The write is retried if a healthy voter is about
-    /// to take over the leadership. Otherwise it fails.
+    /// Decides what happens to a write for which this leader has no disk space. A write that adds data is retried if a healthy
+    /// voter is about to take over the leadership. Otherwise the write fails, unless this node no longer leads.
     fn refusal<T>(&self, no_room: NoSpace, growth: Growth, unhealthy: &UnhealthyDisks) -> Attempt<T> {
         let error = self.replica.disk_full(no_room);
         // A follower counts as a possible successor if it has answered within this time. The time is generous, because a busy

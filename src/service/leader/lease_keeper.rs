@@ -32,8 +32,7 @@ use crate::kv_error;
 use crate::replica::Replica;
 use crate::retry::Attempt;
 
-/// Pause between two checks for expired leases. A lease is revoked late by at most this pause plus the time
-/// of a write.
+/// Pause between two checks for expired leases. An expired lease is normally revoked within this pause plus the time of a write.
 const EXPIRY_CHECK_INTERVAL_MS: u64 = 200;
 
 /// The most leases that are revoked in one batch.

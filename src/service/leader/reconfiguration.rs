@@ -1,4 +1,4 @@
-//! Serves, on the leader, the calls that change the members, the join tickets or the leader.
+//! Serves, on the leader, the calls that change the members, the join tickets, the cluster version or the leader.
 
 mod addresses;
 pub(crate) mod applications;

@@ -2,9 +2,10 @@
 //!
 //! # Invariants
 //!
-//! From cluster version 4 on, every proposal is stamped with the current second, until one proposal with that stamp has been
-//! applied. An entry without a stamp inherits the last stamp in the log, and this rule keeps that time current even if a stamped
-//! proposal is lost. An idle cluster writes no timestamps.
+//! An entry without a stamp inherits the last stamp in the log. From cluster version 4 on, the leader stamps every proposal with
+//! the current second, until one proposal with that stamp has been applied. So the inherited time stays current even if a
+//! stamped proposal is lost. A large proposal is not stamped itself, but follows a stamped no-op. An idle cluster writes no
+//! timestamps.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -34,11 +34,13 @@ pub struct LeaderTransfer {
 }
 
 impl LeaderTransfer {
-    /// Transfers this node's leadership to the voter `to`, or to the best successor if none is given. Returns
-    /// the new leader. The caller must compare it with `to`, because another voter may win the election.
+    /// Transfers this node's leadership to the voter `to`, or to the best successor if none is given. Returns the new leader.
+    /// The caller must compare it with `to`, because another voter may win the election.
     ///
     /// # Errors
-    /// [`ClusterError::UnknownNode`] or [`ClusterError::NotHandedOver`].
+    ///
+    /// [`ClusterError::UnknownNode`] or [`ClusterError::NotHandedOver`]. A `KvError` if Raft has stopped, or no leader is
+    /// elected in time.
     pub fn transfer(&self, to: Option<NodeId>) -> BoxFuture<'_, Result<NodeId, ClusterError>> {
         Box::pin(async move {
             let own = self.replica.node_id();

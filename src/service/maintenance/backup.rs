@@ -1,4 +1,5 @@
-//! Streams backups of this node's state. A backup contains every write that was acknowledged before the backup was requested.
+//! Streams backups of this node's state. Unless the caller asks for an earlier revision, a backup contains every write that was
+//! acknowledged before the backup was requested.
 //!
 //! # Invariants
 //!

@@ -40,7 +40,8 @@ pub fn write(disk: &dyn Disk, dir: &Path, marker: Marker, cluster_id: ClusterId)
 /// Reads the files that mark a data directory as diverged or as a copy, each with its cluster ID. It blocks.
 ///
 /// # Errors
-/// A marker is unreadable or corrupt. The text names its file.
+///
+/// If a marker file is unreadable or corrupt. The error message names that file.
 pub fn read(disk: &dyn Disk, dir: &Path) -> Result<Markers, String> {
     let mut markers = Markers::new();
     for marker in [Marker::Diverged, Marker::Copy] {

@@ -5,7 +5,7 @@
 //!
 //! # Invariants
 //!
-//! - Before this node considers itself removed, it connects once more to the members that rejected it.
+//! - Before this node takes rejections as a removal, it connects once more to the members that rejected it.
 //! - The start and the end of the rejection are each logged once, however many connections are rejected.
 
 use std::collections::BTreeSet;

@@ -90,7 +90,8 @@ pub fn is_stored(disk: &dyn Disk, dir: &Path) -> bool {
 /// the join ticket for the new metadata.
 ///
 /// # Errors
-/// If a disk operation fails. The next call resumes at the step that failed.
+///
+/// If a disk operation fails, or a file that the switch reads is corrupt. The next call resumes at the step that failed.
 pub fn carry_out<S: DeserializeOwned>(
     disk: &Arc<dyn Disk>,
     dir: &Path,

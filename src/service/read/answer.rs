@@ -4,7 +4,9 @@
 //! # Invariants
 //!
 //! - All keys of an answer come from the same point in the history, whatever is written or compacted meanwhile.
-//! - Reading one chunk ends within [`limits::REQUEST_TIMEOUT_MS`], and holds a memory reservation for the bytes that it has read.
+//! - Once it has begun, a read of one chunk from this node's state ends within [`limits::REQUEST_TIMEOUT_MS`]. A read through
+//!   the leader has a longer timeout.
+//! - A chunk is returned with a memory reservation for its bytes.
 
 use std::sync::Arc;
 
@@ -140,7 +142,7 @@ impl Answer {
     /// # Errors
     ///
     /// [`KvError::RangeTooLarge`] if those keys take more than 32 MiB, or more than a lower limit on a node with little memory.
-    /// Also the errors of [`Keys::next`].
+    /// Also the errors of [`Keys::next`]. For a write that was applied, any of these errors becomes `OutcomeUnknown`.
     pub async fn into_whole(self) -> Result<Self, KvError> {
         let effect = self.effect;
         self.read_missing().await.map_err(|error| effect.blame(error))
@@ -210,7 +212,8 @@ impl Keys {
     /// of `map`, and the memory reservation for the chunk.
     ///
     /// # Errors
-    /// [`KvError::RepliesFull`] if memory stays short, and the errors of a disk that fails or hangs.
+    ///
+    /// [`KvError::RepliesFull`] if memory stays short. Other errors if the disk fails or hangs, or a read through the leader fails.
     pub async fn next<T: Send + 'static>(
         &mut self,
         map: impl FnOnce(Vec<KeyValue>) -> T + Send + 'static,
@@ -249,7 +252,7 @@ impl Keys {
     ///
     /// # Errors
     ///
-    /// The disk fails or hangs.
+    /// If the disk fails or hangs, or a read through the leader fails.
     pub async fn next_to_keep(&mut self, field: u32) -> Result<Option<(Vec<u8>, ReplyShare)>, KvError> {
         match self.steps.replies.spare.try_acquire(self.chunk_bytes()) {
             Some(reserved) if !self.listing().needs_sort_memory() => {

@@ -75,7 +75,8 @@ impl RevisionHistory {
     /// `SPANS_MAX_COUNT` groups, and comes with its memory reservation.
     ///
     /// # Errors
-    /// The errors of a linearizable read.
+    ///
+    /// `RepliesFull` if memory stays short, and the errors of a linearizable read.
     pub async fn times(
         &self,
         from: Revision,
@@ -94,7 +95,8 @@ impl RevisionHistory {
     /// Returns one page of changes, and the reservation of its memory.
     ///
     /// # Errors
-    /// [`KvError::Compacted`], and the errors of a linearizable read.
+    ///
+    /// [`KvError::Compacted`], `RepliesFull` if memory stays short, and the errors of a linearizable read.
     pub async fn history(&self, query: HistoryQuery) -> Result<(HistoryPage, ReplyShare), KvError> {
         self.state.catch_up().await?;
         let reserved = self.replies.large.reserve(HistoryPage::MAX_BYTES).await?;

@@ -1,8 +1,8 @@
 //! Lets a follower far from the leader answer its clients' writes after one round trip to the leader instead of two.
 //!
 //! The follower tags the write with a nonce, by which it recognizes the write in the log. While the leader has such a write in
-//! flight, it notifies the followers each time it has flushed its log. The follower can then commit and apply the write by
-//! itself (`consensus/follower_commit.rs`). The leader still replies, and that reply is used if it comes first.
+//! flight, it notifies the followers of its log flushes. The follower can then commit and apply the write by itself
+//! (`consensus/follower_commit.rs`). The leader still replies, and that reply is used if it comes first.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -53,7 +53,7 @@ pub(crate) struct DistantWrites {
     wake_announcer: mpsc::Sender<()>,
 }
 
-/// While this guard lives, the leader notifies the other voters of each flush of its log.
+/// While this guard lives, the leader notifies the other voters of its log flushes.
 pub(crate) struct Announcing<'a>(&'a AtomicUsize);
 
 impl Drop for Announcing<'_> {
@@ -101,7 +101,7 @@ impl DistantWrites {
         is_eligible.then(|| reader.awaited_writes().register())
     }
 
-    /// Makes this leader notify the other voters of each flush of its log, until the returned guard is dropped.
+    /// Makes this leader notify the other voters of its log flushes, until the returned guard is dropped.
     pub(crate) fn announce(&self) -> Announcing<'_> {
         self.held.fetch_add(1, Ordering::Relaxed);
         // Wake the task that sends the notifications. Ignore a full channel, because the task then has a wake-up pending already.
@@ -120,7 +120,8 @@ impl DistantWrites {
     }
 }
 
-/// The leader's task that notifies the other two voters of each flush of its log, while writes from a distant follower are in flight.
+/// The leader's task that notifies the other two voters of its log flushes, while writes from a distant follower are in flight.
+/// Unresponsive voters are skipped.
 ///
 /// The voter that did not forward the writes is notified too. Its linearizable reads must wait for every entry that the leader
 /// has announced as flushed.

@@ -106,7 +106,8 @@ impl ReplicatedState {
         }
     }
 
-    /// Encodes a request for the log, with compressed values if all members can read them.
+    /// Encodes a request for the log. Its values may be compressed, but only if compression is on and all members can read
+    /// compressed values.
     async fn encode(&self, request: &mut Request) -> Result<Proposal, KvError> {
         let values = if self.replica.compresses_values { Values::of(request) } else { None };
         let packed = match values {

@@ -29,7 +29,7 @@ use crate::types::{Applied, Entry, LogId, StoredMembership, TypeConfig};
 /// The most entries that are applied together.
 pub(crate) const APPLY_BATCH_MAX_ENTRIES: usize = 4_096;
 
-/// The most bytes of requests that are applied together, counted before compression.
+/// A batch is full once its requests have this many bytes, counted before compression.
 pub(crate) const APPLY_BATCH_MAX_BYTES: usize = 8 * 1024 * 1024;
 
 /// A batch is full once its transactions have this many operations. The limit in bytes is not enough, because a decoded

@@ -1,9 +1,8 @@
 //! Applies puts, deletes and transactions.
 //!
-//! A write can return keys, for example from a range read in a transaction. If the request has `may_defer_keys`, its reply
-//! includes those keys only if they are few. Otherwise, the operation's response has only a header, and the member that accepted
-//! the request reads the keys from its own history ([`crate::state::query`]). So a large reply neither delays other writes, nor
-//! makes the write fail.
+//! A write can return keys, for example from a range read in a transaction. If the request has `may_defer_keys` and those keys
+//! are many or large, the operation's response has only a header. The member that accepted the request then reads the keys from
+//! its own history ([`crate::state::query`]). So a large reply neither delays other writes, nor makes the write fail.
 
 use std::vec;
 

@@ -227,8 +227,8 @@ impl LeaseClock {
         self.lacks_idle_times.store(false, Ordering::Relaxed);
     }
 
-    /// Renews a lease, by restarting its timer from the past instant `at`. Returns its time to live, or `None` if it has expired
-    /// or does not exist.
+    /// Renews a lease, by restarting its timer from the past instant `at`. Returns its time to live, or `None` if the lease is
+    /// marked as expired, was revoked, or does not exist.
     pub fn renew(&self, id: i64, at: Instant) -> Option<Duration> {
         let mut leases = self.lock();
         let timer = leases.get_mut(&id).filter(|timer| timer.lives())?;
@@ -238,7 +238,7 @@ impl LeaseClock {
         Some(timer.ttl)
     }
 
-    /// The remaining time of a lease, or `None` if it has expired or does not exist.
+    /// The remaining time of a lease, or `None` if the lease is marked as expired, was revoked, or does not exist.
     pub fn time_of(&self, id: i64) -> Option<LeaseTime> {
         let timer = self.lock().get(&id).copied().filter(LeaseTimer::lives)?;
         Some(LeaseTime { ttl: timer.ttl, left: timer.ttl.saturating_sub(timer.renewed_at.elapsed()) })

@@ -56,8 +56,8 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Revokes a lease and deletes its keys. If they exceed one request's delete limit, the lease is only marked as ending, and
-    /// the reply's `more` flag asks for another request.
+    /// Revokes a lease and deletes its keys, up to one request's delete limit. If keys remain, the lease is marked as ending,
+    /// and the reply's `more` flag asks for another request.
     pub(super) fn revoke_lease(&mut self, id: i64, request: &Request) -> Result<LeaseRevocation, Failure> {
         let lease = self.lease(id.cast_unsigned())?.ok_or(KvError::LeaseNotFound)?;
         let mut context = WriteContext::new(self.head.revisions.current, request);

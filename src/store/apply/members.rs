@@ -29,7 +29,8 @@ use crate::mvcc::machine::Machine;
 use crate::mvcc::table::Table;
 use crate::types::StoredMembership;
 
-/// The most unexpired join tickets that a cluster may have. Each is a row in the state of every member.
+/// The most join tickets that a cluster may have, including the expired ones that it still remembers. Each is a row in the state
+/// of every member.
 pub(super) const JOIN_TICKETS_MAX_COUNT: usize = 1_024;
 
 /// How long the cluster remembers expired tickets, and nodes that redeemed a ticket but have not joined. During this time, an
@@ -298,7 +299,8 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Removes long-expired tickets, and the admissions of nodes that redeemed a ticket but never joined.
+    /// Removes tickets that expired more than `JOIN_REMEMBERED_MS` ago. Also removes the admissions of nodes that redeemed a
+    /// ticket more than that long ago and never joined.
     fn forget_expired(&mut self, now_ms: u64) -> Result<(), StateError> {
         let before_ms = now_ms.saturating_sub(JOIN_REMEMBERED_MS);
         for (key, ticket) in admissions::tickets(self.tables)? {

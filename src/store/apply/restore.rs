@@ -3,9 +3,9 @@
 //!
 //! Guarantees for clients that used this store, or the backup's cluster, before the restore:
 //!
-//! - All restored keys are modified at one revision, the restore's revision. It is `RESTORE_REVISION_GAP` above the revisions of
-//!   the store and the backup. No client has seen that revision, so a comparison with a `mod_revision` that was read earlier
-//!   fails.
+//! - All restored keys are modified at one revision, the restore's revision. `Begin` sets it to `RESTORE_REVISION_GAP` above the
+//!   store's revision or the backup's, whichever is higher. No client has seen that revision, so a comparison with a
+//!   `mod_revision` that was read earlier fails.
 //! - The history before the restore's revision is gone, as after a compaction. A client that reads or watches from an older
 //!   revision gets a `Compacted` error, and reads again.
 //! - The leases of the restored keys return with their full time to live, so a key whose holder has died still expires. All
@@ -24,10 +24,10 @@
 //!
 //! - No restore brings the revision, or a key's version, close to overflowing its 64 bits.
 //! - A step has no more rows than one request holds. The commit takes the same time however many keys are staged.
-//! - A repeated or delayed step after `Begin` is harmless. A chunk is staged only once, and a restore is committed only once. If a
-//!   new restore supersedes an unfinished one, the remaining steps of the unfinished one have no effect.
-//! - A delayed `Begin` supersedes a newer restore too, whose next step then fails. So neither a member nor `aspen-client` sends a
-//!   `Begin` again if its outcome is unknown.
+//! - The steps that follow `Begin` are safe to repeat or delay. A chunk is staged only once, and a restore is committed only
+//!   once. If a new restore supersedes an unfinished one, the remaining steps of the unfinished one have no effect.
+//! - A delayed `Begin` supersedes a newer restore too, whose next step then fails. So neither a member nor `aspen-client` sends
+//!   a `Begin` again if its outcome is unknown.
 
 mod catalog;
 mod import;
@@ -281,9 +281,8 @@ impl Applier<'_> {
         Ok(Ok(self.restore_reply(false)))
     }
 
-    /// Sets the store's revision to `revision`, which no client has seen, and marks all earlier revisions as compacted. Also
-    /// records the restore `id` as committed. From then on, a write is refused as expired if its session is unknown and began
-    /// before `revision`.
+    /// Sets the store's revision to `revision`, and marks all earlier revisions as compacted. Also records the restore `id` as
+    /// committed. From then on, a write is refused as expired if its session is unknown and its `since` is below `revision`.
     fn restart_history_at(&mut self, revision: Revision, id: RestoreId) {
         self.head.revisions.current = revision;
         self.head.revisions.compacted = revision;

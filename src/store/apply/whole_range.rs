@@ -1,4 +1,4 @@
-//! Reads a range of keys as a part of a write, such as a transaction. All keys that are read go into the write's reply.
+//! Reads a range of keys as a part of a write, such as a transaction. The whole result goes into the write's reply.
 //!
 //! A write is refused if its reads exceed its [`Budget`], which limits how much the write may scan and return. This module must
 //! always charge the same costs to the budget in the same order. Any change would alter the outcome of writes that are already
@@ -15,8 +15,9 @@ use crate::mvcc::listing::{Order, Pause, Scan, Source, is_within};
 use crate::mvcc::read::{cost, key_value, value};
 use crate::mvcc::tables::Tables;
 
-/// Reads the keys that a range request inside a write asks for. If they exceed the write's `budget`, the write is refused,
-/// unless `budget.cuts_ranges` allows returning only the first keys.
+/// Reads the keys that a range request inside a write asks for. If they exceed the write's `budget`, the write is refused. But
+/// if `budget.cuts_ranges` is set and the request needs no sorting, a result that is too large to return is cut to its first
+/// keys instead.
 pub(super) fn read(
     source: &Source<'_>,
     request: &RangeRequest,
@@ -106,9 +107,8 @@ impl Whole<'_> {
     fn add_candidate(&mut self, order: Order, kv: KeyValue, live: KeyMeta) -> Result<(), KvError> {
         self.unsorted_bytes += cost(&kv);
         self.unsorted.push((kv, live));
-        // Drop the keys that sort beyond the request's limit only once twice that many keys have been collected, or they take
-        // over twice the bytes that may still be returned. Dropping them in bulk keeps the cost proportional to that of the
-        // scan.
+        // Prune the candidates in bulk, which keeps the cost proportional to that of the scan. Pruning is due when their number
+        // reaches twice the request's limit, or when their size exceeds twice the bytes that the write may still return.
         let is_due = self.unsorted.len() / 2 >= self.keys_max_count;
         if is_due || self.unsorted_bytes / 2 > self.budget.returned_bytes.left() {
             self.prune(order);

@@ -34,8 +34,8 @@ use growing::GrowingFile;
 pub use growing::SNAPSHOT_PIECE_BYTES;
 pub use partial::Receiving;
 
-/// Size limit for the state's database file, up to which a snapshot's or backup's exact size is measured by reading all rows.
-/// That size is needed to check for enough disk space. Above the limit, the file's size serves as the estimate, because
+/// The check for enough disk space needs the size of a snapshot or backup. If the state's database file has at most this many
+/// bytes, that size is measured exactly by reading all rows. Otherwise the database file's size serves as the estimate, because
 /// measuring is slow. Measuring a snapshot keeps log entries from being applied for a second or two.
 pub const SNAPSHOT_MEASURE_MAX_BYTES: u64 = 1024 * 1024 * 1024;
 

@@ -1,4 +1,4 @@
-//! Runs background work at intervals, and slowly enough that clients do not wait for it.
+//! Runs background work at intervals, and throttles it to limit how much it delays clients.
 
 mod pacing;
 pub(crate) mod periodic;

@@ -19,9 +19,9 @@ use tracing::error;
 use super::format::record::DecodeProblem;
 use crate::suggest;
 
-/// Advice that is appended to every error that keeps the node from starting because of its log, state or metadata. It warns
-/// against restoring a copy of the data directory. A restored member would forget the votes and entries that it has acknowledged
-/// since the copy was made.
+/// Advice that is appended to the error if a node cannot start because its log, state or metadata is corrupt or missing. It
+/// warns against restoring a copy of the data directory. A restored member would forget the votes and entries that it has
+/// acknowledged since the copy was made.
 const WHAT_TO_DO: &str = "Run `aspen-node repair --data-dir DIR`: it repairs what it can, or prints how to replace the node. Restore a copy of the data directory instead only if this is the cluster's only node: a member of a larger cluster would forget writes and votes that it has acknowledged";
 
 /// Returns advice for the operator when a node cannot start from the data directory `dir`. The advice includes the repair
@@ -152,7 +152,8 @@ struct Alarm {
 }
 
 impl CorruptionAlarm {
-    /// Reports corruption or a disk failure. Reports after the first are only logged and counted.
+    /// Reports corruption or a disk failure. Each report is logged, and corruption is also counted in a metric. Only the first
+    /// report is kept.
     pub fn raise(&self, damage: StorageFault) {
         if damage.is_corruption() {
             metrics::counter!("aspen_storage_damage_total").increment(1);

@@ -68,7 +68,8 @@ impl OpenDatabaseError {
 ///
 /// # Errors
 ///
-/// If the file cannot be created or opened, is locked by another process, is corrupt, or is not an Aspen database.
+/// If the file cannot be created or opened, is locked by another process, is corrupt, has an unknown format, or is not an Aspen
+/// database.
 pub fn open_or_create(
     disk: &dyn Disk,
     path: &Path,

@@ -102,12 +102,12 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// If the file system cannot be queried.
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
 
-    /// Creates the emergency reserve of the data directory `dir`. The reserve is a file that only occupies disk space, and is
-    /// deleted to free that space when a log or database write finds the disk full.
+    /// Creates the emergency reserve of the data directory `dir`, if it is missing and plenty of space is free. The reserve is a
+    /// file that only occupies disk space, and is deleted to free that space when a log or database write finds the disk full.
     ///
     /// # Errors
     ///
-    /// If the reserve cannot be allocated now.
+    /// If the reserve's file cannot be checked or written, or the free space cannot be queried.
     fn allocate_emergency_reserve(&self, dir: &Path) -> io::Result<()>;
 
     /// Deletes the emergency reserve file in `dir`, to free its space when the disk is full. Returns whether there was one.
@@ -126,9 +126,10 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// Those of [`Self::open`].
     fn open_database(&self, path: &Path) -> io::Result<Box<dyn StorageBackend>>;
 
-    /// Renames a file or a directory, and replaces any file at `to`.
+    /// Renames a file or a directory, and replaces any file at `to`. `MemoryDisk` can rename only files.
     ///
     /// # Errors
+    ///
     /// If the file is not there, or cannot be renamed.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
@@ -195,7 +196,8 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     /// If the write fails. Some of the bytes may have been written.
     fn write_all_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
-    /// Extends the file by a range that takes disk space and reads as zeros. A real disk reserves the space without writing the zeros.
+    /// Extends the file by a range that takes disk space and reads as zeros. On Linux, a real disk reserves the space without
+    /// writing the zeros.
     ///
     /// # Errors
     ///

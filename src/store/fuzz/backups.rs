@@ -14,8 +14,8 @@ use crate::mvcc::tables::TableWriter;
 /// Fuzzes a backup file, both as the command line reads it and as a cluster restores it. Returns whether the unmodified input
 /// was accepted.
 ///
-/// Decoding must give the same result however the input is split into pieces. An accepted backup must be restorable, and the
-/// restored store must produce a valid backup again.
+/// Decoding must give the same result however the input is split into pieces. An accepted backup must be restorable unless its
+/// revision is too high, and the restored store must produce a valid backup again.
 pub fn backup_file(input: &[u8]) -> bool {
     let is_taken = take_backup(input);
     take_backup(&mend(input, *b"ASPENBAK", |rows| {

@@ -8,8 +8,8 @@ use crate::copies::backup::compressed::{EXPANDED_MAX_BYTES, expand};
 use crate::copies::backup::{BackupHeader, VERSION, rows_of};
 use crate::files::format::blocks::{BLOCK_HEAD_BYTES, ChunkWriter};
 
-/// Fuzzes one compressed chunk of a backup. The chunk must either be refused or decompress within the size limit. If it
-/// decompresses, it is wrapped in a backup file, which must either be refused or be restorable.
+/// Fuzzes one compressed chunk of a backup. An accepted chunk must decompress within the size limit, unless it holds a single
+/// key. It is then wrapped in a backup file, which must either be refused or be restorable.
 pub fn backup_chunk(input: &[u8]) -> bool {
     let Ok(rows) = expand(input) else { return false };
     let keys = rows_of(&rows).count() as u64;

@@ -5,7 +5,8 @@
 //!
 //! # Invariants
 //!
-//! - Each answer is based on a single version of the log. A call fails if entries are truncated or purged while it reads them.
+//! - Each `Position` and each `Relation` is based on a single version of the log. Computing one fails if entries are truncated
+//!   or purged while they are being read.
 //! - [`Relation::Twin`] is returned only if the two nodes have different hashes for the same log ID.
 
 #[cfg(test)]
@@ -41,7 +42,8 @@ pub struct Position {
     /// The log entry's ID.
     pub log_id: LogId,
     /// The running hash of all entries up to this one, and the latest anchor at or before this entry. An anchor records the log
-    /// ID and running hash of a leader's first entry or first request. The field is `None` below cluster version 5.
+    /// ID and running hash of a leader's first entry or first request. The field is `None` if the hash is unknown, for example
+    /// below cluster version 5.
     pub lineage: Option<(u64, Anchor)>,
 }
 
@@ -112,10 +114,11 @@ impl LogLineage {
         self.log.committed().filter(|committed| self.log_reaches(*committed)).max(applied)
     }
 
-    /// Returns the position of one of this node's entries: its ID, and the running hash of all entries up to it. The hash is
-    /// missing if the entry is purged.
+    /// Returns the position of one of this node's entries: its ID, and the running hash of all entries up to it. The hash may be
+    /// missing, for example if the entry is purged.
     ///
     /// # Errors
+    ///
     /// If the log or the state cannot be read, or the log has changed meanwhile.
     pub async fn position(&self, log_id: LogId) -> io::Result<Position> {
         let truncations = self.log.truncations();

@@ -10,8 +10,9 @@
 //!
 //! # Invariants
 //!
-//! A step reads at most `SCRUB_STEP_MAX_BYTES` plus one record. Its read transaction lasts at most `SCRUB_STEP_MAX_MS`, plus the
-//! time for one record and for a recount. The recount scans the step's rows a second time, backwards, to check their number.
+//! A step reads at most `SCRUB_STEP_MAX_BYTES` plus one log write, row or snapshot chunk. Its read transaction lasts at most
+//! `SCRUB_STEP_MAX_MS`, plus the time for one row and for a recount. The recount scans the step's rows a second time, backwards,
+//! to check their number.
 
 use std::io::BufReader;
 use std::sync::Arc;
@@ -103,7 +104,8 @@ impl Scrubber {
     /// the disk, and may then sleep so that it does not hold up the Raft log's syncs.
     ///
     /// # Errors
-    /// The first corruption that is found. [`Self::damage`] returns it too.
+    ///
+    /// The first corruption or disk failure that is found in the log or the state. [`Self::damage`] returns it too.
     pub fn step(&self, pass: &mut Pass) -> Result<Option<u64>, StorageFault> {
         let before = pass.tally;
         pass.throttle.begin_step();

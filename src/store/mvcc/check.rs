@@ -60,7 +60,7 @@ impl RowOrder {
     }
 
     /// Checks that the scan has seen as many rows as the table's recorded count. `tables` must be the read view that the whole
-    /// scan has used.
+    /// scan has used. The check is skipped if that view has layers of changes in memory, or cannot read the disk.
     pub(crate) fn ensure_all(&self, tables: &Tables) -> Result<(), StateError> {
         let (table, found) = (self.table, self.rows);
         match tables.count_on_disk(table)? {

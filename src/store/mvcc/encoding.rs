@@ -1,10 +1,11 @@
 //! How requests and stored values are encoded.
 //!
-//! The log holds a request as its protobuf message. A stored value begins with a checksum
-//! over its table, its key and its content, so that a corrupt or misplaced value causes an error. The content
-//! is a postcard header followed by raw bytes, so large values need neither encoding nor copying.
+//! The log holds a request as its protobuf message. Except in `Table::SessionOrder`, a stored value begins with a checksum over
+//! its table, its key and its content, so that a corrupt or misplaced value causes an error. The content is a postcard header
+//! followed by raw bytes, so large values need neither encoding nor copying.
 //!
 //! # Invariants
+//!
 //! These structures are stored, so they must never change. A new layout needs a new version.
 
 use std::sync::LazyLock;
@@ -109,8 +110,8 @@ impl ChangeId {
     }
 }
 
-/// The length from which a value counts as large. A large value's length is also stored in its key's row, so that a reader can
-/// learn the length without reading the page that holds the value.
+/// Values of at least this length count as large. A large value's length may also be stored in its key's row, so that a reader
+/// can learn the length without reading the page that holds the value.
 pub(crate) const LARGE_VALUE_MIN_BYTES: usize = if cfg!(test) { 16 } else { 2_048 };
 
 /// The metadata in a live key's row. The key's value is not here, but in the `Table::Changes` row that `changed` identifies.

@@ -185,7 +185,8 @@ pub(crate) fn store_restored_catalog(tables: &mut TableWriter, restored: &Restor
     store(tables, RESTORED_CATALOG, &Some(restored));
 }
 
-/// Whether an import of another store's keys was committed at `revision`. If so, the history may lack some changes of that revision.
+/// Whether the last restore with a catalog was an import of another store's keys, and was committed at `revision`. If so, the
+/// history may lack some changes of that revision.
 pub(crate) fn is_imported_at(tables: &Tables, revision: Revision) -> Result<bool, StateError> {
     let import = load_restored_catalog(tables)?.and_then(|restored| restored.import);
     Ok(import.is_some_and(|import| import.committed_at == revision))

@@ -133,8 +133,8 @@ impl Listing {
         }
     }
 
-    /// Creates a listing of one page of keys, for Aspen's own API rather than etcd's. Keys beyond the page are not counted, so
-    /// only the last page has a count.
+    /// Creates a listing of one page of at most `RANGE_MAX_KEYS` keys, for Aspen's own API rather than etcd's. It does not scan
+    /// beyond the page just to count keys, so the count may be 0 except on the last page.
     pub(crate) fn page(request: RangeRequest, before: ChangeId) -> Self {
         let listing = Self::new(request, before);
         Self { keys_left: listing.keys_left.min(limits::RANGE_MAX_KEYS), counts_all: false, ..listing }
@@ -190,6 +190,7 @@ impl Listing {
     }
 
     /// The number of keys in the range, ignoring the request's limit and revision filters. Valid only once the listing is done.
+    /// For a page that leaves out further keys, it may be 0.
     pub fn count(&self) -> i64 {
         self.count.cast_signed()
     }

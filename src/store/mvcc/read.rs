@@ -82,6 +82,7 @@ impl ValueRow {
     }
 
     /// Like [`Self::find`], but with a reusable `buffer` for joining a row that is stored in two parts; see [`Tables::get_in`].
+    /// Unlike `find`, it does not enforce `GROWTH_IN_TASK_MAX_BYTES`.
     pub(crate) fn find_in(
         buffer: &mut BytesMut,
         tables: &Tables,

@@ -135,7 +135,7 @@ pub struct Recovered {
 ///
 /// # Errors
 ///
-/// If the directory is corrupt or unreadable, belongs to no cluster, or has a snapshot that is not installed yet.
+/// If the directory cannot be verified, is corrupt or unreadable, belongs to no cluster, or has a snapshot that is not installed yet.
 pub fn plan(dir: &Path) -> Result<RecoveryPlan, RecoverError> {
     let Verification { report, log, state: facts, snapshots, public_key, recovery, .. } =
         verify::verify_files(dir)?;

@@ -2,7 +2,7 @@
 //!
 //! A state can be rebuilt by applying the log, but a log or a vote cannot be rebuilt. If the log or the vote is corrupt, the
 //! node must not vote, because it may have lost an acknowledged entry or a vote. When in doubt, a repair changes no file. It
-//! never deletes one: corrupt files are kept under another name. The caller must hold the data directory's lock.
+//! never deletes a corrupt file, but keeps it under another name. The caller must hold the data directory's lock.
 //!
 //! # Invariants
 //!

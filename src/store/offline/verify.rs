@@ -75,7 +75,7 @@ pub struct Report {
     pub keys: Option<u64>,
     /// What was checked, file by file.
     pub checks: Vec<Check>,
-    /// The findings of corrupt or unreadable data. It is empty if the directory is intact.
+    /// The findings of corrupt, missing or unreadable data. It is empty if the directory is intact.
     pub damage: Vec<StorageFault>,
     /// Remarks for the operator that do not indicate corruption.
     pub notes: Vec<String>,
@@ -88,7 +88,7 @@ pub struct Check {
     pub file: PathBuf,
     /// A description of what the file holds, such as `"snapshot"`.
     pub holds: &'static str,
-    /// The number of records that were read from the file.
+    /// The number of records that were read from the file, or 0 if the file failed its own checks.
     pub records: u64,
     /// The file's length in bytes. For the log's directory, it is the total of its files.
     pub bytes: u64,
@@ -328,7 +328,8 @@ impl Verification {
     }
 
     /// Cross-checks the state against the log, and adds any mismatch to the report. The state must belong to this cluster and
-    /// end at an entry that the log or a snapshot covers. No entries may be missing between the state and the log.
+    /// end at an entry that the log or a snapshot covers. If entries are missing between the state and the log, a snapshot must
+    /// cover them.
     fn state_against_log(&mut self, dir: &Path) {
         let (Some(state), Some(log)) = (&self.state, &self.log) else { return };
         let applied = state.applied;

@@ -6,11 +6,13 @@
 //! there is space again.
 //!
 //! # Invariants
+//!
 //! - An admitted change counts against the free space, at its largest possible size, until a checkpoint has written it. Until
 //!   then the file system does not see it. No admitted change uses the last reserve.
 //! - Writes that add data are refused once only the reserve is free. Deletes and compactions may use the reserve, except for the
 //!   last reserve.
-//! - Once refused, writes that add data stay refused until there is clearly more than the reserve.
+//! - Once refused, writes that add data stay refused until the free space exceeds the reserve by a margin. If a temporary file
+//!   caused the refusal, no margin is needed.
 //! - A network file system may never answer. So no async task queries the free space, and `State` is not locked during a query.
 
 use std::io;
@@ -26,9 +28,9 @@ use crate::files::disk::Capacity;
 use crate::files::durability::watermarks::Watermarks;
 use crate::runtime;
 
-/// The default reserve of free disk space is the disk's size divided by this number. Writes that add data are refused once only
-/// the reserve is free. The reserve is kept for deletes, which write before they free anything, for compactions, and for
-/// requests that were accepted before the disk was found to be full.
+/// The default reserve of free disk space is 1/N of the disk's size, where N is this number, clamped to a minimum and a maximum.
+/// Writes that add data are refused once only the reserve is free. The reserve is kept for deletes, which write before they free
+/// anything, for compactions, and for requests that were accepted before the disk was found to be full.
 const DISK_RESERVE_DIVISOR: u64 = 8;
 
 /// The minimum for the default reserve of free disk space. If a quarter of the disk is less than this, that quarter is the
@@ -39,8 +41,8 @@ pub const DISK_RESERVE_DEFAULT_MIN_BYTES: u64 = 16 * 1024 * 1024;
 /// reserve would only leave less space for data.
 pub const DISK_RESERVE_DEFAULT_MAX_BYTES: u64 = 1024 * 1024 * 1024;
 
-/// The reserve of free disk space is divided by this number to get the "last reserve", the part that is used last. Only votes,
-/// checkpoints and a restart may use that part. Deletes and a leader's entries are refused if they would need it.
+/// The "last reserve" is the final 1/N of the reserve of free disk space, where N is this number. Only votes, checkpoints and a
+/// restart may use it. Deletes and a leader's entries are refused if they would need it.
 pub const DISK_LAST_RESERVE_DIVISOR: u64 = 4;
 
 /// Sets the margin for accepting writes again after the disk was full. The free space must exceed the reserve by `reserve /
@@ -90,8 +92,8 @@ pub enum Growth {
 pub struct NoSpace {
     /// The measured free space, minus the space that already accepted changes may still take.
     pub free_bytes: u64,
-    /// The space that this change must leave free. For a change that adds data, that is the disk's whole reserve. For any other
-    /// change, it is only the part of the reserve that is kept for votes, checkpoints and a restart.
+    /// The reserved space that applies to this change. For a change that adds data, that is the disk's whole reserve. For any
+    /// other change, it is only the part of the reserve that is kept for votes, checkpoints and a restart.
     pub kept_bytes: u64,
     /// The most space that the change may take.
     pub needed_bytes: u64,

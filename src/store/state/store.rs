@@ -6,8 +6,10 @@
 //! one by a rename.
 //!
 //! # Invariants
+//!
 //! - A checkpoint never includes an entry that is not yet flushed to the log.
-//! - One thread at a time applies entries, and one writes to the disk. They share a lock only to exchange tables in memory.
+//! - One thread at a time applies entries, and one at a time writes to `state.redb`. A checkpoint takes the applying thread's
+//!   lock only to exchange tables in memory.
 //! - A crash at any point leaves the old or the new state intact.
 
 mod backlog;
@@ -91,7 +93,8 @@ pub const SNAPSHOT_DIR: &str = "snapshots";
 /// Opens the state in a data directory, or creates an empty state. No other process may use the directory.
 ///
 /// # Errors
-/// If the directory cannot be used, or holds a state that is corrupt or not Aspen's.
+///
+/// If the directory cannot be used, or holds a state that is corrupt, in a newer format, or not Aspen's.
 pub fn open(
     dir: &Path,
     options: StorageOptions,

@@ -34,15 +34,16 @@ use crate::types::LogId;
 /// Whether this is a test or simulation build. Such builds use small segments, so that they go through many of them.
 const IS_TEST: bool = cfg!(any(test, madsim));
 
-/// The length of the first segment. Each new segment file is twice as long as the previous segment, up to `SEGMENT_MAX_BYTES`.
+/// The length of the first segment. A new segment file is normally twice as long as the previous segment, up to `SEGMENT_MAX_BYTES`.
 const SEGMENT_MIN_BYTES: u64 = if IS_TEST { 32 << 10 } else { 1 << 20 };
 const SEGMENT_MAX_BYTES: u64 = if IS_TEST { 64 << 10 } else { 16 << 20 };
 
-/// Limits a new segment's length to the free disk space divided by this number. A segment may exceed that to reach
+/// A new segment file takes at most 1/N of the free disk space, where N is this number. It may take more to reach
 /// `SEGMENT_MIN_BYTES`, or to fit a large write.
 const SEGMENT_ROOM_DIVISOR: u64 = 32;
 
-/// A segment is prepared ahead of time only if the free disk space is at least this many times the segment's length.
+/// A segment file is created ahead of time, or kept for reuse, only if the free disk space is at least this many times the
+/// file's length.
 const SEGMENT_ROOM_FACTOR: u64 = 8;
 
 /// Bytes of a new file that are filled with zeros and synced in one step. A change to the log that arrives during a step has to
@@ -89,8 +90,9 @@ pub(super) struct Files {
     unfinished: Option<Unfinished>,
     /// Whether preparing the next segment was deferred for lack of disk space or file descriptors. The writer tries again later.
     is_next_deferred: bool,
-    /// The maximum length of the next segment's file. It drops to `SEGMENT_MIN_BYTES` after an urgently needed file did not fit
-    /// onto the disk, even if the system reports enough free space.
+    /// The maximum length of a new segment file, unless a large write needs more. It drops to `SEGMENT_MIN_BYTES` when an
+    /// urgently needed file does not fit onto the disk. The next attempt is then short even if the system reports plenty of free
+    /// space.
     next_max_bytes: u64,
     /// The highest number that is used as a file name in the log's directory. A new file gets the next number.
     last_file_number: u64,

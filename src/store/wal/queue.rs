@@ -27,8 +27,8 @@ type Receiver = mpsc::Receiver<Queued>;
 #[cfg(madsim)]
 type Receiver = mpsc::UnboundedReceiver<Queued>;
 
-/// How long the log's writer must be idle before it writes the ID of the last committed entry to disk. A node that crashes
-/// before then learns that ID from the leader. The interval is longer in tests, because they count the syncs.
+/// How long the log's writer must be idle before it syncs the ID of the last committed entry to disk. If a crash loses that ID,
+/// the node learns it again from the leader. The interval is longer in tests, because they count the syncs.
 pub(super) const CHORES_INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 10 } else { 1 });
 
 /// The error for a closed queue: the log was dropped, so no more changes will arrive.

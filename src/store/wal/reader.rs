@@ -85,7 +85,8 @@ impl DiskLogReader {
         })
     }
 
-    /// Entries of the log in `range`, as many as fit into `max_bytes`, but at least one.
+    /// Returns the first entries in `range` that the log holds, up to `max_bytes` in total. The first entry is returned even if
+    /// it is larger. A read with a size limit may stop early, so the caller must read again for the rest.
     pub(crate) async fn read(&self, range: Range<u64>, max_bytes: usize) -> Result<Vec<Entry>, LogError> {
         let (on_disk, tail) = {
             let state = self.shared.lock();

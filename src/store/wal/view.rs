@@ -39,7 +39,7 @@ pub enum LogError {
         /// The last committed index.
         committed: u64,
     },
-    /// A purge would remove entries beyond the end of the log that the state's last durable checkpoint does not cover either.
+    /// A purge would reach beyond both the end of the log and the state's last durable checkpoint.
     #[error(
         "cannot purge the log up to {index}: it ends before {next}, and the last checkpoint covers {}",
         durable.map_or("nothing".to_owned(), |index| index.to_string())

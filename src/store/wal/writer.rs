@@ -1,7 +1,8 @@
-//! The writer of the log's files. It puts all queued changes on disk with one write and one sync, and then reports the result to
-//! the callers that wait for them.
+//! The writer of the log's files. It takes the queued changes in batches, and puts each batch on disk with one write and one
+//! sync. It then reports the result to the callers that wait for those changes.
 //!
 //! # Invariants
+//!
 //! A caller that waits for a change gets exactly one answer: success after the write that holds the change is synced, or the
 //! failure that ended the writer.
 

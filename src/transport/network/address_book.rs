@@ -6,8 +6,8 @@
 //!
 //! # Invariants
 //!
-//! At most [`PEER_ADDRESSES_MAX_COUNT`] addresses of a node are kept from each source. Unverified addresses are never written to
-//! disk, nor passed on.
+//! At most [`PEER_ADDRESSES_MAX_COUNT`] addresses of a node are kept from each source. An unverified address is not written to
+//! disk, unless the node has been reached at it.
 
 mod addresses;
 mod configured;
@@ -46,7 +46,7 @@ struct State {
     heard: BTreeMap<NodeId, NodeInfo>,
     /// For each node's public key, the node's address on the last direct (not relayed) path to it.
     working: BTreeMap<PublicKey, SocketAddr>,
-    /// Unverified addresses of each node, which other sources have reported since its last hello.
+    /// The unverified addresses of each node: the last list that a third party has reported since that node's last hello.
     unverified: BTreeMap<NodeId, NodeInfo>,
     /// For each node's key, the host names that the settings give for the node, and the addresses that each name last resolved to.
     host_names: BTreeMap<PublicKey, BTreeMap<HostName, Vec<SocketAddr>>>,
@@ -289,14 +289,14 @@ impl AddressBook {
         self.lock().heard.get(&node_id).cloned()
     }
 
-    /// Returns a receiver that is notified of every change to the address book.
+    /// Returns a receiver that is notified when the known nodes or their addresses are updated.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.0.changed.subscribe()
     }
 
-    /// Passes the addresses of all known nodes to iroh's address `lookup`, now and after each change. The addresses are first
-    /// filtered by `networks` and by this node's own sockets in `bound`. If `loopback_relay` is set, it replaces each node's
-    /// relay URL.
+    /// Passes the addresses of all known nodes to iroh's address `lookup`, now and after each change. It leaves out the
+    /// addresses that `networks` forbids, and those at which this node itself listens, according to `bound`. If `loopback_relay`
+    /// is set, it replaces each node's relay URL.
     pub(crate) fn publish_to(
         &self,
         lookup: MemoryLookup,

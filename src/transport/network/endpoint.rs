@@ -130,7 +130,9 @@ impl NodeEndpoint {
     /// Opens the endpoint. Connections are accepted once [`Server::run`](crate::peer::server::Server::run) runs.
     ///
     /// # Errors
-    /// [`BindError`] if the address is taken or not this machine's.
+    ///
+    /// [`BindError`] if the UDP address cannot be used, for example because it is taken or is not this machine's. Also fails if
+    /// the local TCP port that is needed for relays cannot be opened.
     pub fn bind(
         settings: EndpointSettings,
         metadata: Metadata,
@@ -311,7 +313,7 @@ impl NodeEndpoint {
     }
 }
 
-/// Keeps this node connected to its own relay and to those of all known nodes.
+/// Keeps this node connected to its own relay and to those of the known nodes, up to the relay multiplexer's limit on relays.
 async fn follow_relays(mux: Arc<RelayMux>, own: RelayUrl, book: AddressBook) {
     let mut changes = book.changes();
     loop {

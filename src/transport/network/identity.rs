@@ -96,8 +96,9 @@ impl Identity {
         if let Some(configured) = Self::configured(secret_key_file, credentials_dir)? {
             return Ok(Some(configured));
         }
-        // Pass the data directory as the credentials directory, because files in that directory may be accessible to their
-        // group. The key file needs this exception on Kubernetes, which grants a pod's `fsGroup` access at each mount.
+        // Pass the data directory as the credentials directory, because the permission check allows group access to files in a
+        // credentials directory. The key file needs this exception on Kubernetes, which grants a pod's `fsGroup` access at each
+        // mount.
         match Self::read(data_dir.join(SECRET_KEY_FILE_NAME), Some(data_dir)) {
             Err(IdentityError::SecretFile(SecretFileError::Read { source, .. }))
                 if source.kind() == io::ErrorKind::NotFound =>

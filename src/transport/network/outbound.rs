@@ -1,5 +1,5 @@
 //! The DNS resolver, the trusted CAs and the HTTP proxy with which an iroh endpoint connects to relays. All three come from the
-//! operating system's configuration.
+//! operating system's configuration. The built-in public CAs are trusted too.
 //!
 //! iroh does not report why a relay is unreachable, so the resolver, the certificate check and the proxy each record their own
 //! failures.

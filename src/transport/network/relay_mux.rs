@@ -128,7 +128,7 @@ impl RelayMux {
         &self.url
     }
 
-    /// Connects to the first `RELAYS_MAX_COUNT` distinct relays of these, and disconnects from all others.
+    /// Connects to the first `RELAYS_MAX_COUNT` distinct URLs in `relays`, and disconnects from all other relays.
     pub(crate) fn set_relays(self: &Arc<Self>, relays: impl IntoIterator<Item = RelayUrl>) {
         let mut links = lock(&self.links);
         let mut before = std::mem::take(&mut *links);
@@ -155,9 +155,9 @@ impl RelayMux {
         })
     }
 
-    /// Prepares to dial the node that `info` describes through the relay multiplexer. It connects to that node's relay, and
-    /// registers the node at the loopback relay. Returns the `NodeInfo` that iroh must dial: `info` with the loopback relay in
-    /// place of the node's relay.
+    /// Prepares to dial the node that `info` describes through the relay multiplexer. It connects to that node's relay, unless
+    /// `RELAYS_MAX_COUNT` is reached, and registers the node at the loopback relay. Returns the `NodeInfo` that iroh must dial:
+    /// `info` with the loopback relay in place of the node's relay.
     pub(crate) fn redirect(self: &Arc<Self>, info: &NodeInfo) -> NodeInfo {
         if let Some(url) = info.relay_url.as_ref().and_then(|url| url.parse().ok()) {
             let mut links = lock(&self.links);

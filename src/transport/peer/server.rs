@@ -150,7 +150,8 @@ impl Server {
         }
     }
 
-    /// Serves one connection. `slot` counts it toward the limit of concurrent handshakes, and is held until the caller is admitted.
+    /// Serves one connection. `slot` counts it toward the limit of concurrent handshakes. Most protocols hold the slot until the
+    /// caller is admitted or the connection ends. A request to join releases it right after the handshake.
     async fn serve(self: Arc<Self>, incoming: Incoming, source: Source, slot: Slot) {
         let handlers = &self.handlers;
         let began = Instant::now();
@@ -327,7 +328,7 @@ impl Server {
                 is_proven
             }
         };
-        // A known node is never charged to the rate limit, whatever the reason for its rejection.
+        // Do not charge a caller that appears to be a known node (see `is_known_at`), whatever the reason for its rejection.
         if is_there && !self.is_known_at(&addr) {
             self.gate.note_unauthenticated(source, Instant::now());
         }

@@ -9,8 +9,8 @@
 //! # Invariants
 //!
 //! - A node whose cluster was replaced by a recovery connects to members only to exchange statements.
-//! - The node on which the recovery ran dials under a temporary key pair. That node may be a copy of one that still runs. If
-//!   both used the same key, iroh would mistake the copy's address for the original's.
+//! - The node on which the recovery ran uses a temporary key pair to dial the members that the recovery removed. That node may
+//!   be a copy of one that still runs. If both used the same key, iroh would mistake the copy's address for the original's.
 
 mod asking;
 pub mod record_file;

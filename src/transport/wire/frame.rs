@@ -1,9 +1,10 @@
 //! The framing of messages on a stream: a length as a varint, followed by that many bytes.
 //!
 //! # Invariants
+//!
 //! - Memory for a long message is allocated as its bytes arrive, and never in advance for its announced length.
-//! - A message that has begun to arrive must be complete within `WIRE_REQUEST_READ_TIMEOUT_MS`, or the stream is
-//!   abandoned. Only [`read_message`] leaves that limit to its caller, because an append may take longer on a slow link.
+//! - Once a message has begun to arrive, reading it is limited by `WIRE_REQUEST_READ_TIMEOUT_MS`. After a timeout, the stream is
+//!   abandoned. Only [`read_message`] leaves the timeout to its caller, because an append may take longer on a slow link.
 
 use std::time::Duration;
 
@@ -17,12 +18,12 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 /// Largest message between nodes.
 pub(crate) const WIRE_MESSAGE_MAX_BYTES: u64 = 16 * 1024 * 1024;
 
-/// Time for a message to arrive completely. It counts from the message's first byte, or from the opening of the stream for a
-/// stream's first message.
+/// Timeout for reading a message. A stream's first message must arrive completely within this time after the stream is opened.
+/// For a later message, the timeout starts at its first byte, and applies separately to the length and to the body.
 pub(crate) const WIRE_REQUEST_READ_TIMEOUT_MS: u64 = 5_000;
 
-/// How long a write may wait for the peer to accept a message with one or more answers. This is longer than the request timeout
-/// of the node or client that waits for those answers.
+/// How long a write may wait for the peer to accept a message, such as a batch of answers. This is longer than the request
+/// timeout of the node or client that waits for those answers.
 pub(crate) const WIRE_ANSWER_TIMEOUT_MS: u64 = 10_000;
 
 /// The most bytes that a message's length prefix, a varint, can take.

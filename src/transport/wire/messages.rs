@@ -67,7 +67,7 @@ pub(crate) async fn connect_with(
     Ok(endpoint.connect_with_opts(addr, alpn, options).await?.await?)
 }
 
-/// The first request on every connection.
+/// The first request on a connection for Raft, snapshots or the control plane.
 #[rpc_requests(message = HelloMessage)]
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum HelloProtocol {
@@ -112,8 +112,8 @@ pub(crate) struct Welcome {
     /// The random boot numbers that identify the answering node's most recent starts, newest first.
     #[serde(deserialize_with = "or_empty")]
     pub boots: Vec<u64>,
-    /// The answering node's report on its own state: how far its log goes, and whether it votes and serves requests. It includes
-    /// the response to the same report in the caller's hello.
+    /// The answering node's report on its own state: how far its log goes, and whether it votes and serves requests. It also has
+    /// the node's response to the `testimony` in the caller's hello.
     #[serde(deserialize_with = "or_empty")]
     pub testimony: Option<Testimony>,
 }

@@ -93,7 +93,8 @@ pub(crate) enum Proof {
     MachineKey,
     /// The caller must present vouchers (signed member lists) that show it to be a member.
     Vouchers,
-    /// The caller must send a statement (its report of runs of `aspen-node recover`) that is signed with a member's key.
+    /// The caller must send a statement: its report of runs of `aspen-node recover`. The statement's author must be a current or
+    /// past member, or be listed in the settings. The author is the signer, or the caller itself if the statement is unsigned.
     SignedStatement,
 }
 
@@ -112,8 +113,8 @@ pub(crate) enum Handler {
     Recovery,
 }
 
-/// All protocols that this node serves. If a caller offers several ALPNs, the handshake prefers earlier rows, and prefers a
-/// protocol's name to its alias.
+/// All protocols that this node serves. If a caller offers several ALPNs, the handshake prefers any protocol's name to any
+/// alias, and otherwise prefers earlier rows.
 pub(crate) static PROTOCOLS: [Protocol; 10] = [
     Protocol {
         name: ALPN_RAFT,

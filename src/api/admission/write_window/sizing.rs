@@ -1,7 +1,10 @@
 //! Adapts the write window (the limit on write bytes in flight) to the latency of writes, as delay-based congestion control does.
 //!
-//! The base latency is the latency of a write with no queue ahead of it. The window grows while writes take less than about
-//! twice the base latency, and shrinks while they take more. That keeps the slowest link or disk busy, and its queue short.
+//! The base latency is the latency of a write with no queue ahead of it. The target latency is the base latency plus a tolerated
+//! queueing delay. That delay equals the base latency, clamped to fixed limits.
+//!
+//! The window grows while writes are faster than the target, and shrinks while they are slower. That keeps the slowest link or
+//! disk busy, and its queue short.
 
 use std::time::Duration;
 
@@ -16,17 +19,17 @@ pub(super) const WRITE_WINDOW_MIN_BYTES: usize = 512 * 1024;
 /// The largest limit on write bytes in flight. It is enough to saturate 1 Gbit/s at a latency of 250 ms.
 const WRITE_WINDOW_MAX_BYTES: usize = 32 * 1024 * 1024;
 
-/// The lowest queueing delay that small writes are allowed before the write window (the limit on bytes in flight) shrinks. The
-/// delay is the latency above that of a write with no queue. With a lower allowance, batches on a LAN would have too few writes
-/// to share the cost of an fsync.
+/// Lower limit of the queueing delay that is tolerated for small writes. The queueing delay is the latency above that of a write
+/// with no queue. If it is longer than tolerated, the write window (the limit on bytes in flight) shrinks. With a lower limit,
+/// batches on a LAN would have too few writes to share the cost of an fsync.
 const SMALL_DELAY_MIN: Duration = Duration::from_millis(20);
 
-/// The lowest queueing delay that large writes are allowed before the write window (the limit on bytes in flight) shrinks. Each
-/// takes milliseconds of CPU time, so the 20 ms of `SMALL_DELAY_MIN` would allow only about three per batch.
+/// Like `SMALL_DELAY_MIN`, but for large writes. Each takes milliseconds of CPU time, so a tolerated queueing delay of 20 ms
+/// would allow only about three per batch.
 const LARGE_DELAY_MIN: Duration = Duration::from_millis(60);
 
-/// The highest queueing delay that a write is allowed before the write window (the limit on bytes in flight) shrinks. On a slow
-/// link, latency is mostly transfer time, so more concurrent writes would not raise throughput.
+/// Upper limit of the queueing delay that is tolerated for a write. A longer delay shrinks the write window (the limit on bytes
+/// in flight). On a slow link, latency is mostly transfer time, so more concurrent writes would not raise throughput.
 const QUEUE_DELAY_MAX: Duration = Duration::from_millis(250);
 
 /// Upper limit of the target latency: a slower write always shrinks the write window (the limit on bytes in flight). This holds

@@ -97,7 +97,8 @@ pub(super) fn plan(declared: &Declared, stored: &Stored, passwords: &Passwords, 
         }
     }
     let lacks_root = declared.skipped.contains_key(ROOT) && !stored.users.contains_key(ROOT);
-    // The node reports itself ready once authentication is on, so turn it on only when all declared users will exist.
+    // The node reports itself ready once authentication is on, so turn it on only when the declared users will exist. Users
+    // without a usable password file do not delay this, unless `root` is one of them and does not exist yet.
     plan.enables_auth = declared.enables_auth && !stored.is_enabled && plan.to_hash.is_empty() && !lacks_root;
     plan
 }

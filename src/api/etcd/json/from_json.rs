@@ -159,8 +159,8 @@ impl<'de> Visitor<'de> for Field<'_> {
     }
 }
 
-/// Encodes a single JSON value as a protobuf field, including the field's tag. Protobuf maps and numeric types other than
-/// varints are not supported, because no request has them.
+/// Encodes a single JSON value as a protobuf field, including the field's tag. Protobuf maps, and numeric types other than
+/// `int64` and `uint64`, are not supported, because no request has them.
 struct Element<'a> {
     field: &'a FieldDescriptor,
     elements: &'a Cell<usize>,

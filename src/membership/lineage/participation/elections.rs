@@ -1,7 +1,8 @@
 //! Restricts which candidates a node votes for, from its start until it has caught up with a leader.
 //!
 //! The node's data directory may have been rolled back by so little that no member can prove it. A voter that still holds the
-//! lost entries then has the longest log, and must win the election. So this node votes for no candidate with a shorter log.
+//! lost entries then has the longest log, and must win the election. So for a limited time, this node votes for no candidate
+//! whose log is shorter than that voter's.
 
 use std::time::Instant;
 
@@ -70,8 +71,8 @@ impl Participation {
     }
 
     /// Returns the voters that the newly started node `starting` must hear from before it follows this leader. They may know
-    /// that its data directory was rolled back. Returns `None` if this node does not lead, or if it needs `starting` for a
-    /// quorum and has never heard from it.
+    /// that the data directory of `starting` was rolled back. Returns `None` if this node is not a leader in the stage `Member`,
+    /// or if it needs `starting` for a quorum and has never heard from it.
     pub(super) fn lead(&self, own: &Own, starting: NodeId) -> Option<Lead> {
         if !own.leads || self.stage != Stage::Member {
             return None;

@@ -295,8 +295,11 @@ impl Participation {
     }
 }
 
-/// Whether the other node, although rolled back, is exempt from exclusion. It is exempt if its log has since got ahead of this
-/// node's, or has a different entry under the same log ID.
+/// Whether the other node, although rolled back, is exempt from exclusion. It is exempt in two cases:
+///
+/// - It has a different entry under one of this node's log IDs.
+/// - It runs a new process whose log is ahead of both this node's log and the position in `known`. Its vote must not be older
+///   than the one in `known`.
 ///
 /// In both cases, either the other node has this node's entries too, or a majority has gone on without them. Excluding the other
 /// node would save no write, and could stop that majority.

@@ -6,7 +6,7 @@
 //! # Invariants
 //!
 //! - Only addresses that an authenticated node has reported for itself are recorded. An update never changes a member's key.
-//! - Two updates are at least `ADDRESSES_NOTE_INTERVAL_MS` apart.
+//! - After a successful update, this node waits at least `ADDRESSES_NOTE_INTERVAL_MS` before it makes another.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

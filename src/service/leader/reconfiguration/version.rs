@@ -1,8 +1,10 @@
 //! Raises the cluster version on the leader, when that is due or an operator finalizes the upgrade.
 //!
 //! # Invariants
-//! Raising the version ends the downgrade window, in which members can still return to their old build. So the leader polls all
-//! members again before it raises the version. The log entry that raises the version also carries the audit record.
+//!
+//! After an upgrade, raising the version ends the downgrade window, in which members can still return to their old build. So the
+//! leader first polls all members again, and the log entry that raises the version also carries an audit record. A new cluster
+//! gets its version without that poll or record.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -32,8 +32,8 @@ const OLD_MAX_BYTES: u64 = 256 * 1024 * 1024;
 /// reserve is the space that the disk keeps free for deletes and compaction.
 const SHORT_DISK_RESERVE_DIVISOR: u64 = 4;
 
-/// The history's size is tracked per chunk of consecutive revisions. Each chunk covers at least this many bytes, so that a few
-/// hundred chunks suffice.
+/// The history's size is tracked per chunk of consecutive revisions. A chunk grows until it covers at least this many bytes, so
+/// that a few hundred chunks suffice.
 const CHUNK_MIN_BYTES: u64 = 512 * 1024;
 
 /// The range of revisions that can still be read: from the compacted revision to the newest one.

@@ -1,10 +1,12 @@
 //! Monitors this node's disk, and keeps the node from leading while the disk is unhealthy.
 //!
 //! A leader with an unhealthy disk transfers the leadership if the healthy voters are a majority. A follower with an unhealthy
-//! disk reports that to the leader. A node with an unhealthy disk campaigns only after the cluster has had no leader for a
-//! while. It must campaign eventually, because a cluster whose disks are all full still needs a leader to accept deletes.
+//! disk reports that to the leader. A node does not campaign while its disk hangs. If its disk is unhealthy in another way, it
+//! campaigns only after the cluster has had no leader for a while. It must campaign eventually, because a cluster whose disks
+//! are all full still needs a leader to accept deletes.
 //!
 //! # Invariants
+//!
 //! - Each change of the disk's state is logged once.
 //! - A node with a healthy disk sends no reports.
 

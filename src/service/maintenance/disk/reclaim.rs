@@ -6,8 +6,8 @@
 //! # Invariants
 //!
 //! - Nothing is done while the disk has space for data.
-//! - One attempt is made when the disk becomes full, up to two for each later compaction, and one when a restore ends. The pause
-//!   after an attempt is `RECLAIM_PAUSE_FACTOR` times as long as the attempt.
+//! - One attempt is made when the disk becomes full, up to two for each later compaction, and one when a restore begins or ends.
+//!   The pause after an attempt is `RECLAIM_PAUSE_FACTOR` times as long as the attempt.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -86,7 +86,7 @@ async fn free_space(replica: &Replica) {
     }
 }
 
-/// Removes all entries from the log that the current snapshot covers.
+/// Asks Raft to purge the log entries that the current snapshot covers. It does not wait for the purge.
 async fn purge_log(replica: &Replica) {
     let covered =
         observe::with_metrics(&replica.raft, |metrics| metrics.snapshot.as_ref().map(|last| last.index()));

@@ -3,10 +3,10 @@
 //! # Invariants
 //!
 //! - A restore removes no credential and no permission. The store's users, roles and clients stay as they are, and those of the
-//!   backup are added if their names are free. An existing user that was imported from etcd without a password gets the password
-//!   from the backup.
+//!   backup are added unless they conflict with them or exceed the limit on clients. An existing user that was imported from
+//!   etcd without a password gets the password from the backup.
 //! - A restore never disables authentication, and enables it only if the user root has the role root and can log in.
-//! - The catalog takes effect in the same commit as the keys, so the keys are never readable without the catalog's access rules.
+//! - The catalog takes effect in the same commit as the keys, so the keys are never readable before its access rules are added.
 
 use std::ops::Bound;
 

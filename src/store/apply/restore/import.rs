@@ -10,7 +10,7 @@
 //! - This store's revision never falls, and each new `mod_revision` of a key is above all that the key has had in this store.
 //! - If this store continues the source's revisions, every key has the source's `mod_revision`.
 //! - A key always keeps the source's `create_revision` and version, so locks and elections keep their order.
-//! - A mirrored change never overwrites what a client has written in this store.
+//! - A mirrored change never overwrites a value that a client has put in this store.
 
 use std::collections::BTreeSet;
 
@@ -94,9 +94,9 @@ impl Applier<'_> {
         Ok(Ok(self.mirror_reply(import, false)))
     }
 
-    /// Checks a batch of the source store's changes before any is applied. Returns `None` if a client has changed one of their
-    /// keys in this store. Otherwise it returns a fallback revision, far above any in use. The caller moves the store to it if
-    /// the source's revisions cannot be kept.
+    /// Checks a batch of the source store's changes before any is applied. Returns `None` if it finds that a client of this
+    /// store has changed a key that the batch changes too. Otherwise it returns a fallback revision, far above any in use. The
+    /// caller moves the store to it if the source's revisions cannot be kept.
     fn check_mirrored(&self, import: Import, events: &[Event]) -> Result<Option<Revision>, Failure> {
         let mut newest = self.head.revisions.current;
         let mut seen = BTreeSet::new();

@@ -58,11 +58,11 @@ const SPACE_MARGIN_BYTES: u64 = 64 * 1024 * 1024;
 /// read-ahead is not used: reading the runs would cause as much random I/O as reading the database.
 const RUN_BUFFER_MIN_BYTES: u64 = 8 * 1024;
 
-/// The read-ahead is used only if the database file's size divided by its number of keys is at most this. Above that, values are
-/// long or far apart, and prefetching them saves no reads.
+/// The read-ahead is used only if the database file has at most this many bytes per key. Above that, values are long or far
+/// apart, and prefetching them saves no reads.
 const FILE_BYTES_PER_KEY_MAX: u64 = 32 * 1024;
 
-/// The read-ahead's memory is divided by this number to get the size of one run, a group of rows that is sorted in memory. The
+/// A run, which is a group of rows that is sorted in memory, takes 1/N of the read-ahead's memory, where N is this number. The
 /// remaining memory first holds the list of keys to prefetch, and later the buffers for reading the runs back from the temporary
 /// file.
 const RUN_MEMORY_DIVISOR: usize = 4;

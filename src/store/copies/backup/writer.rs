@@ -1,5 +1,5 @@
-//! Writes a backup key by key: to a file, or as the chunks of a restore. It validates the rows as the decoder does, so it never
-//! writes a backup that the decoder would refuse.
+//! Writes a backup key by key: to a file, or as the chunks of a restore. It validates the rows as the decoder does, to avoid
+//! writing a backup that the decoder would refuse.
 
 use std::fmt::Display;
 use std::io::{self, Write};
@@ -148,7 +148,7 @@ impl<W: Write> StateWriter<W> {
     }
 }
 
-/// Writes a backup of format 3. It holds one chunk in memory.
+/// Writes an uncompressed backup, by default in format 3. It holds one chunk in memory.
 pub struct BackupWriter<W> {
     chunks: ChunkWriter<W>,
     rows: Rows,

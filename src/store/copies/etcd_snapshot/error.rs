@@ -8,12 +8,12 @@ pub enum ReadError {
     /// A file operation failed.
     #[error("cannot read the etcd snapshot: {0}")]
     Io(#[from] io::Error),
-    /// The file is shorter than the database size that its meta page declares.
+    /// The file is too short for its meta pages, or for the database that they declare and its checksum.
     #[error("the etcd snapshot is truncated: it has {found} of {expected} bytes")]
     Truncated {
         /// The file's length.
         found: u64,
-        /// The length of the database and its checksum.
+        /// The length that the file must at least have.
         expected: u64,
     },
     /// The database is not followed by a checksum.

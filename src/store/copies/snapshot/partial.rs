@@ -8,8 +8,8 @@
 //!
 //! # Invariants
 //!
-//! Only one transfer at a time holds a [`Turn`], the right to change such files. It holds it from its start until its snapshot
-//! is installed or abandoned.
+//! Only one transfer at a time holds a [`Turn`], the right to change such files. A transfer takes the `Turn` when it starts, and
+//! keeps it until the snapshot is installed or abandoned.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex};

@@ -10,7 +10,7 @@
 //! - There is no pause while the log is idle.
 //! - A pause is at most a fixed multiple of the step's duration or of `STEP_TARGET`, so the work finishes under any load.
 //! - Pauses prolong the work, and the state's files grow meanwhile. Once that growth reaches a limit (the allowance), there are
-//!   no more pauses.
+//!   no more pauses. Low-priority (unhurried) work has no such limit.
 
 use std::time::Duration;
 
@@ -31,13 +31,13 @@ const IDLE_AFTER: Duration = Duration::from_millis(250);
 /// it has delayed them more, it pauses to make up for that.
 const LOG_DELAY_DIVISOR: u32 = 4;
 
-/// The shortest pause after a step of background work is the step's duration divided by this number. This minimum leaves CPU
-/// time for client requests. Otherwise pauses would depend only on log sync times, which do not reveal that requests are waiting
-/// for a core.
+/// While background work is throttled, it pauses after each step for 1/N of the step's duration, where N is this number, even if
+/// it has delayed no log sync. This leaves CPU time for client requests. Otherwise pauses would depend only on log sync times,
+/// which do not reveal that requests are waiting for a core.
 const PAUSE_MIN_DIVISOR: u32 = 4;
 
-/// The longest pause, as a multiple of a step's duration. Pauses need a limit, because the log's syncs may be slow for reasons
-/// other than the background work.
+/// The longest pause that makes up for delayed log syncs, as a multiple of the step's duration or of `STEP_TARGET`, whichever is
+/// longer. Pauses need a limit, because the log's syncs may be slow for reasons other than the background work.
 const PAUSE_MAX_FACTOR: u32 = 4;
 
 /// The shortest pause of low-priority (unhurried) work, as a multiple of a step's duration.
@@ -48,16 +48,17 @@ const UNHURRIED_PAUSE_FACTOR: u32 = 9;
 /// during a pause.
 const DEBT_MAX: Duration = Duration::from_secs(1);
 
-/// Limits how much the state may grow during a background job before the job stops pausing. The limit is the size of the state's
-/// file divided by this number. Disks are sized for far more growth than that.
+/// A background job stops pausing once the state has grown by 1/N of the size that its file had when the job began, where N is
+/// this number. Disks are sized for far more growth than that.
 const ALLOWANCE_DIVISOR: u64 = 4;
 
-/// However small the state is, it may grow by this much before background work stops pausing. That is about as much as two
-/// checkpoints of the state database write.
+/// However small the state is, it may grow by this much before background work stops pausing, unless disk space is short. That
+/// is about as much as two checkpoints of the state database write.
 const ALLOWANCE_MIN_BYTES: u64 = 64 * 1024 * 1024;
 
-/// Background work stops pausing, at the latest, when the state has grown by the spare disk space divided by this number. The
-/// rest of the spare space is a margin: both the state's file and the log grow, and they keep growing after the pauses end.
+/// Background work stops pausing, at the latest, when the state has grown by 1/N of the spare disk space, where N is this
+/// number. The rest of the spare space is a margin: both the state's file and the log grow, and they keep growing after the
+/// pauses end.
 const SPARE_DIVISOR: u64 = 4;
 
 /// The measurements of one step of background work, including the pause before it.
@@ -87,7 +88,7 @@ pub(super) struct ThrottlePolicy {
     /// Time since the log was last written.
     quiet: Duration,
     /// The pause time that the work still owes for having delayed log syncs. Pausing this long brings the syncs' total delay
-    /// down to the elapsed time divided by `LOG_DELAY_DIVISOR`.
+    /// down to `1 / LOG_DELAY_DIVISOR` of the time that the work has run, including its pauses.
     debt: Duration,
 }
 

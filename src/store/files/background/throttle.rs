@@ -1,4 +1,4 @@
-//! Throttles background work, so that it does not delay the Raft log's syncs.
+//! Throttles background work, to limit how much it delays the Raft log's syncs.
 //!
 //! The work is done in steps, and each step's bytes are written back to the disk. So the work leaves no dirty pages that the
 //! kernel would later write in a burst. This module measures the log's syncs and the state's growth, and sleeps between steps.

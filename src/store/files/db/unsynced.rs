@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// Bytes that one step writes back to the disk.
+/// Each step writes at least this many bytes back to the disk.
 const STEP_BYTES: u64 = 2 * 1024 * 1024;
 
 /// Counts the bytes that were written since the last sync, for each region of [`STEP_BYTES`] in the file.

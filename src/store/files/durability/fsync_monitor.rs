@@ -4,8 +4,8 @@
 //! sync too. A hanging sync may never return, so the start time of each sync is published for other tasks to check. Callers must
 //! wrap only the disk operation, because any other work would count as disk latency.
 //!
-//! Time in which the process was frozen (SIGSTOP, a paused virtual machine) is left out of all durations here. It is detected as
-//! a long gap between two calls of [`SyncMonitor::heartbeat`].
+//! A freeze of the process (SIGSTOP, a paused virtual machine) adds at most `HEARTBEAT_GAP_MAX_MS` to the durations here. It is
+//! detected as a long gap between two calls of [`SyncMonitor::heartbeat`].
 //!
 //! # Invariants
 //!

@@ -83,7 +83,7 @@ pub enum BlockError {
     Truncated,
     /// A checksum does not match.
     Checksum(Part),
-    /// The checksums match, but the content makes no sense.
+    /// A part has an invalid length, or content that makes no sense.
     Malformed(Part, String),
     /// A file operation failed.
     Io(io::Error),

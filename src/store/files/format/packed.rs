@@ -23,8 +23,8 @@ const HEADER_BYTES: usize = 1 + size_of::<u32>();
 /// The shortest value that is compressed. Compressing a shorter one would save only a few bytes.
 pub(crate) const COMPRESSED_MIN_BYTES: usize = 512;
 
-/// A value is stored compressed only if that saves at least its length divided by this number. A smaller saving is not worth
-/// decompressing the value at each read.
+/// A value is stored compressed only if that saves at least 1/N of its length, where N is this number. A smaller saving is not
+/// worth decompressing the value at each read.
 const SAVING_MIN_DIVISOR: usize = 8;
 
 /// One byte of an LZ4 block never expands to more than this many bytes.
@@ -34,8 +34,8 @@ const EXPANSION_MAX_FACTOR: usize = 255;
 /// uncompressed, which saves the time and the copy of a full attempt.
 const SAMPLED_MIN_BYTES: usize = 64 * 1024;
 
-/// The number of samples that test whether a long value is compressible. They are spread evenly over the value, which is
-/// compressed if any of them shrinks.
+/// The number of samples that test whether a long value is compressible. They are spread evenly over the value. If any of them
+/// shrinks enough, compression is tried on the whole value.
 const SAMPLES_COUNT: usize = 4;
 
 /// The length of each sample that tests whether a value is compressible. It is long enough for text to contain repetitions that

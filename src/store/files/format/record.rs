@@ -90,7 +90,7 @@ pub fn encode_checksummed_into<T: Serialize>(buffer: &mut Vec<u8>, value: &T) {
 ///
 /// # Errors
 ///
-/// If `record` is not exactly what [`encode_checksummed`] produces for some `T`.
+/// If `record` is corrupt, has a newer format than [`encode_checksummed`] writes, or does not decode as a `T`.
 pub fn verify_and_decode<T: DeserializeOwned>(
     what: impl fmt::Display,
     record: &[u8],

@@ -1,9 +1,11 @@
 //! Adds up the sizes of the keys under a prefix and of their old versions, in short steps.
 //!
 //! # Invariants
+//!
 //! - No view of the state is held between steps, so each key counts as it is when the scan reaches it.
 //! - Memory use does not depend on the number of keys. Keys are grouped by their next path segment after the prefix. A group's
-//!   keys are adjacent, so its total is complete before the next group begins, and every reported total is exact.
+//!   keys are adjacent, so its total is complete before the next group begins. Every total that a finished scan reports is
+//!   exact.
 
 use aspen_model::json::{DuReplyForm, KeyName, SizeForm};
 use aspen_model::{KeyRange, Revision, next_key};

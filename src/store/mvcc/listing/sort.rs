@@ -1,7 +1,8 @@
 //! Lists keys in an order other than ascending by key, such as by revision or by value, in bounded memory.
 //!
 //! The sort works in passes. Each pass scans the whole range and selects the keys that come next in the requested order: as many
-//! as the request's limit allows and as fit into memory. A list that fits into memory takes one pass.
+//! as the request's limit allows and as fit into memory. A list that fits into memory takes one pass. A pass starts over if it
+//! has to wait for a higher memory limit.
 
 use std::cmp::Ordering;
 
@@ -183,7 +184,7 @@ impl Sort {
     }
 
     /// Sorts the collected keys and keeps only the first ones: at most `wanted`, and no more than fit into the sort's memory
-    /// limit. The first key that is dropped becomes `cutoff`.
+    /// limit. The first key is kept even if it alone exceeds that limit. The first key that is dropped becomes `cutoff`.
     fn prune(&mut self, wanted: usize) {
         self.entries.sort_unstable_by(|(left, _), (right, _)| self.order.compare(left, right));
         let mut kept = 0;

@@ -1,4 +1,4 @@
-//! Reads a range of the changes that no checkpoint has written yet, from memory or from the file of a large write.
+//! Reads the changed rows in a key range, from a layer in memory or from the temporary file of a large write.
 
 use std::collections::VecDeque;
 use std::ops::Bound;

@@ -1,12 +1,13 @@
-//! Temporary databases for the changes of a write that do not fit into memory, such as the deletion of a million keys.
+//! Temporary databases for writes whose changes do not fit into memory, such as the deletion of a million keys.
 //!
-//! Those changes cannot go to `state.redb` while the write is applied: its transaction may still be refused, and its log entry may
+//! Those changes cannot go to `state.redb` while the write is applied: the request may still be refused, and its log entry may
 //! not be durable yet. So they wait in a file of their own, and the next checkpoint copies them. That file has the tables of the
 //! state. An empty row in it stands for a removed one, because every real row has at least a checksum.
 //!
 //! # Invariants
+//!
 //! - No other process reads the file. After a crash it is deleted, and the write is applied again from the log.
-//! - The file takes at most half of the free disk space, because the checkpoint needs as much again.
+//! - The file grows only if at least its own size stays free on the disk, because the checkpoint needs as much again.
 
 use std::io;
 use std::path::PathBuf;
@@ -62,7 +63,8 @@ pub(super) struct SpillFile {
 
 impl SpillArea {
     /// Writes a layer's changes to a temporary file. If `earlier` is set, the same write already has a file, and the changes are
-    /// added to it. Otherwise a new file is created. Fails if the file would take more than half of the free disk space.
+    /// added to it. Otherwise a new file is created. Fails if the file would become larger than the disk space that remains
+    /// free.
     pub(super) fn spill(&self, layer: &Layer, earlier: Option<&Spilled>) -> io::Result<Spilled> {
         let file = earlier.map_or_else(|| self.create(), |earlier| Ok(earlier.file.clone()))?;
         let (taken_bytes, free_bytes) =

@@ -2,9 +2,11 @@
 //!
 //! redb gives a long row a page of its own, whose size is a power of two, so a value of 4 KiB would take 8 KiB. Such a row is
 //! therefore split. Its first part, called the body, exactly fills a page of a second table. The rest stays in the row's own
-//! table, prefixed with `MARKER`, and shares a page with other rows. Only the tables of changes have rows that long.
+//! table, prefixed with `MARKER`, and shares a page with other rows. Only rows of `Table::Changes` and `Table::StagedChanges`
+//! are split.
 //!
 //! # Invariants
+//!
 //! A row has a body if and only if its stored bytes begin with the marker. Code above the tables on disk sees only complete rows.
 
 use bytes::{Bytes, BytesMut};

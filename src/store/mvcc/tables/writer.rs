@@ -25,7 +25,7 @@ pub(crate) struct TableWriter {
     #[deref]
     tables: Tables,
     /// The undo list: the rows written since the last [`Self::begin`], each as table, key and write number. It holds at most
-    /// `WRITTEN_MAX_COUNT` rows.
+    /// `WRITTEN_MAX_COUNT` rows, and omits rows that go to a large write's own layer.
     written: Vec<(Table, Bytes, u64)>,
     /// Whether a batch of log entries is only partly applied to the tables, because it is in progress or has failed.
     is_partial: bool,

@@ -1,13 +1,13 @@
 //! Migrates a data directory of release 0.1.0.
 //!
-//! 1. The new state and the new log are written beside the old files, made durable, and verified.
+//! 1. The new state and the new log are written beside the old files, and made durable. The new state is verified.
 //! 2. One transaction raises the format number in the metadata. This is the commit point: releases 0.1.0 and 0.1.1 refuse the
 //!    directory from then on.
 //! 3. The old log and snapshots are removed, and the new state takes the name of the old one.
 //!
 //! After a crash before step 2, the old release can still run on the directory, and the next migration begins from scratch.
-//! After a later crash, the next migration continues with step 2. If the log is purged, the node writes a snapshot when it
-//! starts.
+//! After a later crash, the next migration continues with step 2. If the log is purged, the new state's checkpoint serves as
+//! Raft's snapshot when the node starts.
 
 use std::io;
 use std::ops::ControlFlow;

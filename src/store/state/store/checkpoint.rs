@@ -150,9 +150,9 @@ impl Store {
         }
     }
 
-    /// Switches readers' open views to the newest tables, so that older tables can be freed. These views belong to replies that
-    /// are still being sent. A view that needs revisions which have since been compacted keeps its old tables, if there is
-    /// enough memory.
+    /// Switches readers' open views to the newest tables, so that older tables can be freed. These views belong to replies and
+    /// watch events that are still being sent. A view that needs revisions which have since been compacted keeps its old tables,
+    /// unless it has expired or memory is short.
     fn move_views(&self) -> Result<(), StateError> {
         let _moving = self.moving_views.lock().unwrap_or_else(PoisonError::into_inner);
         let open = self.views.all();

@@ -1,12 +1,13 @@
 //! Defragments the state: copies it into a new file, which replaces the old one.
 //!
-//! A database file never gets smaller by itself, because deletes only leave free pages. The copy starts from one checkpoint. The
-//! changes of later checkpoints are kept in a temporary file, and are added to the copy before it replaces the old file.
-//! Checkpoints have to wait only if they produce changes faster than the copy can add them.
+//! A database file does not get smaller by itself, because deletes only leave free pages. The copy starts from one checkpoint.
+//! The changes of later checkpoints are kept in a temporary file, and are added to the copy before it replaces the old file.
+//! Checkpoints have to wait during that replacement, and if they produce changes faster than the copy can add them.
 //!
 //! Corruption must never be copied, so each row's checksum is verified, and the rows are counted.
 //!
 //! # Invariants
+//!
 //! - A crash at any point leaves the old file or the new one intact. The copy has a temporary name until it is on disk, and
 //!   never includes an entry that the log lacks.
 //! - The copy catches up under any load. It is abandoned if the disk fills up, the store closes, or a snapshot from a peer

@@ -7,7 +7,8 @@
 //! # Invariants
 //!
 //! - At most `READ_THREADS_MAX_COUNT` threads read, however many reads hang. A read whose task was cancelled is skipped.
-//! - The reading threads together leave one core to the node's tasks, so a flood of reads cannot starve writes and heartbeats.
+//! - On a machine with several cores, the reading threads together leave about one core to the node's tasks, so a flood of reads
+//!   cannot starve writes and heartbeats.
 
 use std::borrow::Borrow;
 use std::collections::VecDeque;
@@ -26,8 +27,9 @@ use crate::mvcc::tables::Tables;
 use crate::runtime;
 use crate::state::query::{PartialResponse, Query};
 
-/// If a read is still unanswered after this long, one more reading thread is started, provided that any read is still queued.
-/// For comparison, a read from memory takes some microseconds, and one from a good disk less than a millisecond.
+/// If a read is still unanswered after this long and any read is still queued, one more reading thread is started, up to
+/// `READ_THREADS_MAX_COUNT`. For comparison, a read from memory takes some microseconds, and one from a good disk less than a
+/// millisecond.
 const READ_HELP_AFTER_MS: u64 = 2;
 
 /// The longest time that a reading thread sleeps between two reads to limit its CPU use. The time is limited because a sleeping

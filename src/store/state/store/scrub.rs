@@ -21,7 +21,8 @@ use crate::mvcc::table::Table;
 use crate::mvcc::tables::{DiskTables, RowBounds, Tables};
 use crate::types::LogId;
 
-/// The most bytes that one step of the scrub reads. The limit is small in tests, so that steps end in the middle of a page.
+/// A step of the scrub ends once it has verified this many bytes. The limit is small in tests, so that steps end in the middle
+/// of a page.
 const STEP_MAX_BYTES: u64 = if cfg!(test) { 1024 } else { SCRUB_STEP_MAX_BYTES as u64 };
 
 /// The progress of one table's scrub, which is passed from each step to the next.

@@ -1,8 +1,8 @@
 //! Aborts a backup or a snapshot before its temporary file takes the disk space that the log needs.
 //!
-//! The node keeps a reserve of free disk space, and clients' writes fail while a file uses that reserve. So before a temporary
+//! The node keeps a reserve of free disk space, and clients' writes fail while a file uses that reserve. So before a backup's
 //! file first uses the reserve, its final length is computed, and writing continues only if that length fits on the disk. That
-//! length can exceed the state's size, because a snapshot in etcd's format holds uncompressed values.
+//! length can exceed the state's size, because a backup in etcd's format holds uncompressed values.
 
 use std::io::{self, Write};
 use std::sync::Arc;

@@ -159,8 +159,8 @@ impl History<'_> {
         })
     }
 
-    /// Reads the first changes of `span`: at least one row, and more until the changes take `max_bytes`. Returns `None` if some
-    /// of the span is compacted.
+    /// Reads the first changes of `span`: at least one row, and more until the changes take `max_bytes` or another limit of one
+    /// read is reached. Returns `None` if some of the span is no longer available because of a compaction or an import.
     pub(super) fn batch(
         &self,
         span: Span,

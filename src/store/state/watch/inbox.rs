@@ -23,7 +23,7 @@ use super::{UNCOUNTED_EVENTS_MAX_BYTES, bytes_of};
 /// resumes reading.
 const INBOX_MAX_COUNT: usize = 512;
 
-/// The most memory for the events that wait on one stream.
+/// A stream's inbox accepts no more events once its events take this much memory.
 const INBOX_MAX_BYTES: usize = 4 * 1024 * 1024;
 
 /// A notification for one watch, which waits in its stream's queue.

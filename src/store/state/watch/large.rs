@@ -25,8 +25,8 @@ use crate::state::store::View;
 /// stream buffers more than this anyway.
 pub(super) const CHUNK_MAX_BYTES: usize = 128 * 1024;
 
-/// How long a large revision stays readable for a watch even if it is compacted. That is enough to send a gigabyte over a slow
-/// network. It also limits how long a stalled client keeps the database from reusing pages.
+/// How long a large revision stays readable for a watch even if it is compacted, unless memory is short. This time is enough to
+/// send a gigabyte over a slow network. It also limits how long a stalled client keeps the database from reusing pages.
 const RETAINED_MAX_MS: u64 = 120_000;
 
 /// Returns a view that keeps `revision` and the previous values of its keys readable while watches send its events. If the

@@ -23,8 +23,8 @@ use crate::mvcc::error::StateError;
 #[cfg(madsim)]
 use crate::testing::planted::{self, Bug};
 
-/// One read of the history may return at most the memory budget for such reads divided by this number. That lets many watches
-/// catch up at once.
+/// One read of the history is limited to about 1/N of the memory budget for such reads, where N is this number. That lets many
+/// watches catch up at once.
 const BATCHES_MIN_COUNT: usize = 64;
 
 /// The watches of one stream.

@@ -43,7 +43,8 @@ impl AddressBook {
         state.known.ids().into_iter().filter_map(|id| Some(limited(id, state.merged(id)?))).collect()
     }
 
-    /// Returns the known nodes that the caller should store on disk. Addresses from gossip, mDNS and DNS are left out.
+    /// Returns the known nodes that the caller should store on disk. Addresses from gossip, mDNS and DNS are left out, except
+    /// for the one at which a node was last reached.
     pub fn to_keep(&self) -> Vec<Peer> {
         let state = self.lock();
         let ids = state.known.to_store().into_iter().map(|peer| peer.node_id);

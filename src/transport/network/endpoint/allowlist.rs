@@ -1,5 +1,6 @@
-//! Checks the public key of each incoming connection after the handshake. Rejects the connection if the key is unknown, or if it
-//! is a client's key and the protocol is only for nodes.
+//! Checks the public key of each incoming connection after the handshake. If the protocol is only for nodes, the connection is
+//! rejected unless the key belongs to a node that may use it. Protocols that are open to anyone, such as joining, accept any key
+//! here.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,11 +22,11 @@ use crate::wire::protocols::{Callers, Protocol};
 /// are remembered, further rejections are not logged, because an operator would not read about more keys than this.
 const REJECTED_KEYS_MAX_COUNT: usize = 64;
 
-/// The rejection of an unknown public key is logged only if the key is still unknown after this time. Rejections are normal
-/// while a node joins, because it connects to the members before all of them know about it.
+/// How long to wait before logging the rejection of an unknown public key. If the key has become known by then, nothing is
+/// logged. Rejections are normal while a node joins, because it connects to the members before all of them know about it.
 const JOINING_GRACE_MS: u64 = 5_000;
 
-/// The reason that is sent to a caller whose key is unknown.
+/// The reason that is sent to a caller with an unknown key, if the protocol is open to members and declared peers.
 pub(crate) const UNKNOWN_KEY_REASON: &str = "the key is neither a member's nor a declared peer's";
 
 /// Decides which public keys may connect to this node, and which protocols each may use.
@@ -97,8 +98,8 @@ impl RejectionLog {
         Some(if before.is_some() { Call::Again } else { Call::First })
     }
 
-    /// Suppresses log lines about rejections of this key for `UNAUTHENTICATED_LOG_INTERVAL_MS`. Call it for a key that will be
-    /// admitted soon.
+    /// Suppresses log lines about rejections of this key for up to `UNAUTHENTICATED_LOG_INTERVAL_MS`. Call it for a key that
+    /// will be admitted soon.
     pub(crate) fn expect_call_of(&self, key: PublicKey) {
         self.note_attempt(key);
     }

@@ -5,8 +5,8 @@
 //!
 //! # Invariants
 //!
-//! - Only the latest address that each member has reported is kept.
-//! - At most `OBSERVED_MAX_COUNT` addresses are advertised. The choice does not depend on the order of the reports, so a
+//! - At most one NAT address is kept for each member: the latest that it has reported.
+//! - At most `OBSERVED_MAX_COUNT` NAT addresses are advertised. The choice does not depend on the order of the reports, so a
 //!   repeated report changes nothing.
 
 use std::cmp::Reverse;

@@ -1,4 +1,5 @@
-//! Opens a connection to a relay through the proxy, or directly if the proxy fails. The caller must set a timeout.
+//! Opens a connection to a relay through the proxy. It connects directly if the proxy fails, is slow, or does not apply to that
+//! relay. The caller must set a timeout.
 
 use std::io;
 use std::sync::{Arc, Once};

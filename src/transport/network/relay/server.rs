@@ -3,6 +3,7 @@
 //! It speaks plain HTTP. A caller must prove that it owns its public key, and must be one of these:
 //!
 //! - a member, a peer that an operator has declared, or a known client
+//! - a member that `aspen-node recover` on this node has removed
 //! - a node that has joined with a ticket, and is not a member yet
 //! - a node that proves that it holds a valid ticket
 //! - a machine that may apply for a node ID
@@ -12,8 +13,8 @@
 //! - Admitted callers have at most `RELAY_CLIENTS_MAX_COUNT` connections in total. A further caller is refused, and is told that
 //!   the limit is reached. Connections that are not admitted yet have their own limit (`relay_listener.rs`), so unauthenticated
 //!   callers cannot use up these slots.
-//! - A key that is no longer admitted cannot open a new connection. Its open connections are closed after `RELAY_GRACE_MS`, and
-//!   at the latest at the second periodic check.
+//! - A key that is no longer admitted cannot open a new connection. Its open connections stay for at least `RELAY_GRACE_MS`, and
+//!   are closed by the second periodic check after it lost its admission.
 //! - Datagrams that a connection does not read are dropped. To its users, a relay is a network that may lose datagrams.
 
 use std::collections::HashMap;
@@ -41,8 +42,9 @@ use crate::ticket::node::public_key;
 /// at once. A revoked client or ticket is noticed only by this periodic check.
 const RELAY_CHECK_INTERVAL_MS: u64 = 10_000;
 
-/// How long a revoked client or a removed member keeps its connection to the relay. The relay may be its only way to reach the
-/// members, and so to learn that they now refuse it. The time is long enough for a second attempt if the first refusal is lost.
+/// The minimum time for which a revoked client or a removed member keeps its connection to the relay. The relay may be its only
+/// way to reach the members, and so to learn that they now refuse it. The time is long enough for a second attempt if the first
+/// refusal is lost.
 const RELAY_GRACE_MS: u64 = 8_000;
 
 const _: () = assert!(RELAY_GRACE_MS < RELAY_CHECK_INTERVAL_MS);
@@ -179,8 +181,8 @@ impl RelayAccess {
         client.shown.as_ref().is_some_and(holds_ticket) || is_on_its_way() || may_apply()
     }
 
-    /// Runs forever, and disconnects each of the relay's clients `RELAY_GRACE_MS` after it has lost its permission to use the
-    /// relay. It checks the clients periodically, and after each change of the address book.
+    /// Runs forever, and checks the relay's clients periodically and after each change of the address book. A client that may no
+    /// longer use the relay is disconnected once the checks have found that for at least `RELAY_GRACE_MS`.
     async fn keep_watch(&self, service: &RelayService) {
         let mut changes = self.endpoint.book().changes();
         let mut ticks = tokio::time::interval(Duration::from_millis(RELAY_CHECK_INTERVAL_MS));

@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //!
-//! An outage that lasts `WARN_AFTER_MS` logs one warning, and one more line when it ends. A separate warning is logged if the
-//! relay refuses this machine's key.
+//! An outage that lasts `WARN_AFTER_MS` logs one warning, and one more line when it ends. If the relay refuses this machine's
+//! key, the warning says so. If the refusals begin after the first warning, a second one is logged.
 
 use std::io::ErrorKind;
 use std::net::UdpSocket;

@@ -173,12 +173,12 @@ impl JoinServer {
     }
 }
 
-/// Sends the join request to each of `members` in turn, until one accepts it or definitely refuses it. If this node has no ID
-/// yet, the request asks for one. Otherwise it asks to add this node as a member.
+/// Sends the join request to each of `members` in turn, until one accepts it, definitely refuses it, or turns out to run release
+/// 0.1.0. If this node has no ID yet, the request asks for one. Otherwise it asks to add this node as a member.
 ///
 /// # Errors
 ///
-/// The [`JoinError`] of the last member that was asked.
+/// The [`JoinError`] of the last member that was asked. Also fails if `members` lists no other node.
 pub fn ask_to_join<'a>(
     endpoint: &'a NodeEndpoint,
     members: &'a [Peer],

@@ -31,8 +31,8 @@ const RELEASE_CHECK_INTERVAL_MS: u64 = 10;
 /// The close reason that this node sends while it waits for a new node ID. Members that dial the machine under its old ID receive it.
 const WAITS: &str = "it has no intact data, and waits for a new node ID";
 
-/// Closes `endpoint`, and waits up to `RELEASE_TIMEOUT_MS` until its address can be bound again. The caller must drop all other
-/// references to the endpoint.
+/// Closes `endpoint`. If it was bound to a fixed port, waits up to `RELEASE_TIMEOUT_MS` until that port can be bound again. The
+/// caller must drop all other references to the endpoint.
 pub fn release(endpoint: Arc<NodeEndpoint>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let sockets = endpoint.iroh.bound_sockets();

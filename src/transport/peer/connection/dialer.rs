@@ -3,12 +3,13 @@
 //!
 //! # Invariants
 //!
-//! - For each node and purpose, only one dial is in progress at a time. The dial continues even if its caller stops waiting.
+//! - For each node and purpose, `Dialer::connection` runs only one dial at a time. That dial continues even if its caller stops
+//!   waiting.
 //! - A dial fails once the node has been unresponsive for the connect timeout, or at the latest after `SLOW_CONNECT_TIMEOUT`.
 //! - A slow dial never closes a working connection, because the extra handshakes would slow both nodes further.
 //! - A connection carries requests only after its opening hello message was accepted.
-//! - A dial tries all addresses of a node at once. It starts again as soon as new addresses are known, for at most
-//!   `DIAL_ATTEMPTS_MAX_COUNT` attempts.
+//! - A dial tries all addresses of a node at once. It starts again as soon as new addresses are known, unless it has already
+//!   made `DIAL_ATTEMPTS_MAX_COUNT` attempts.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -42,8 +43,8 @@ use crate::wire::messages::{self, DIAL_AGAIN, HelloProtocol, REFUSED, Refusal};
 /// dial within one network takes a few milliseconds, and a lost packet is resent after a third of a second.
 const DIAL_SLOW_MS: u64 = 500;
 
-/// The most connection attempts in one dial. A dial starts a new attempt whenever it learns new addresses, so without this limit
-/// it might never end.
+/// A dial starts a new connection attempt when it learns new addresses, unless it has already made this many attempts. Without
+/// this limit, it might keep restarting.
 const DIAL_ATTEMPTS_MAX_COUNT: usize = 4;
 
 /// The overall timeout for connecting to a node that responds, but slowly. A machine that is short of CPU time needs seconds to
@@ -431,8 +432,8 @@ impl Dialer {
             .with_transport_config(quic_to_peer(&self.endpoint.timeouts, &self.endpoint.reach.relay))
     }
 
-    /// Waits until the address book has a new address for the node `tried`, meaning one that `tried` does not list. After
-    /// `DIAL_SLOW_MS` without one, it makes the gossip task ask the members for the node's addresses.
+    /// Waits until the address book has an address for the node `tried` that is not in `tried.info`. If there is none after
+    /// `DIAL_SLOW_MS`, makes the gossip task ask the members for the node's addresses.
     async fn found_elsewhere(&self, tried: &Peer) {
         let mut changes = self.endpoint.book.changes();
         let is_elsewhere = || {

@@ -149,7 +149,8 @@ pub(crate) struct Failures(Mutex<HashMap<NodeId, Failure>>);
 
 impl Failures {
     /// Records the result of a dial to `target`. `failure` is `None` on success, which clears the node's entry. Logs a warning
-    /// for each new kind of failure.
+    /// for each new kind of failure. If `target` rejects this node as unknown, the warning is delayed by
+    /// `REJECTION_LOGGED_AFTER_MS`.
     pub(crate) fn note(&self, target: NodeId, failure: Option<&LinkError>) {
         let mut failures = self.lock();
         let before = failures.remove(&target);

@@ -113,8 +113,9 @@ impl Links {
         lock(&self.rejected_by).entry(peer).or_insert_with(|| (Instant::now(), Instant::now()));
     }
 
-    /// Throttles dials of a peer that refuses this node. If such a peer was dialed within `REFUSED_DIAL_PAUSE`, returns the
-    /// error of that dial. Otherwise records that a new dial begins.
+    /// Throttles dials of a peer that refuses this node. If the last dial was less than `REFUSED_DIAL_PAUSE` ago, returns its
+    /// error in two cases: the error is `LinkError::Unfit`, or the peer has been rejecting this node for at least
+    /// `REFUSED_DIAL_PAUSE`. Otherwise lets a new dial begin.
     pub(super) fn begin_dial(&self, peer: NodeId) -> Result<(), LinkError> {
         let mut is_early = false;
         if let Some((since, dialed_at)) = lock(&self.rejected_by).get_mut(&peer) {

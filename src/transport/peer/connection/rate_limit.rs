@@ -5,18 +5,19 @@
 //! to two budgets: one for its source address, and one shared by all sources. Once a budget is used up, further connections are
 //! refused at their first packet.
 //!
-//! A caller that abandons its handshake counts as unauthenticated too. A known node is never refused because of an
-//! unauthenticated caller, even if both are behind the same address.
+//! A caller that abandons its handshake counts as unauthenticated too, if its address was validated. The address of a known node
+//! is exempt from both budgets, even if an unauthenticated caller is behind the same address. A source from which a caller was
+//! admitted is exempt from the shared budget.
 //!
 //! # Invariants
 //!
 //! - At most `WIRE_HANDSHAKES_MAX_COUNT` handshakes are in progress, and at most `WIRE_HANDSHAKES_OF_SOURCE_MAX_COUNT` of them
 //!   with one source. Once half of either limit is reached, a caller must first validate its address. No state is kept for a
 //!   caller that does not.
-//! - Another `WIRE_HANDSHAKES_OF_KNOWN_MAX_COUNT` slots are reserved for the addresses of known nodes. They are used once all
-//!   other slots are taken.
-//! - After an initial burst, each source may make one unauthenticated handshake per `UNAUTHENTICATED_SOURCE_INTERVAL_MS`. All
-//!   sources together may make one per `UNAUTHENTICATED_INTERVAL_MS`.
+//! - Another `WIRE_HANDSHAKES_OF_KNOWN_MAX_COUNT` slots are reserved for the addresses of known nodes. They are used if no
+//!   regular slot is available.
+//! - After an initial burst, a source's budget allows one unauthenticated handshake per `UNAUTHENTICATED_SOURCE_INTERVAL_MS`.
+//!   The shared budget allows one per `UNAUTHENTICATED_INTERVAL_MS`.
 //! - At most `REMEMBERED_SOURCES_MAX_COUNT` sources of unauthenticated callers are remembered. The same limit applies to the
 //!   sources of admitted callers.
 
@@ -182,7 +183,8 @@ impl RateLimit {
         }
     }
 
-    /// Records that a caller from `source` was admitted, which exempts that source from the budget shared by all sources.
+    /// Records that a caller from `source` was admitted, which exempts that source from the budget shared by all sources. Does
+    /// nothing once `REMEMBERED_SOURCES_MAX_COUNT` sources are exempt.
     pub(crate) fn note_admitted(&self, source: Source) {
         let mut budgets = self.lock();
         if budgets.admitted.len() < REMEMBERED_SOURCES_MAX_COUNT {

@@ -16,8 +16,8 @@ use super::links::{ConnectionClass, close};
 use crate::network::endpoint::quic::PATHS_MAX_COUNT;
 use crate::wire::messages::DIAL_AGAIN;
 
-/// A connection is replaced once it has leaked this many QUIC path IDs. Its remaining IDs are enough for its open paths and for
-/// one more path failure.
+/// A connection that uses only the relay is replaced once it has leaked this many QUIC path IDs. Its remaining IDs are enough
+/// for its open paths and for one more path failure.
 const LOST_PATH_IDS_MAX_COUNT: u64 = PATHS_MAX_COUNT as u64 / 2;
 
 /// Connections that have been replaced, but stay open so that their in-flight requests can finish. Each is stored with the time
@@ -26,7 +26,7 @@ const LOST_PATH_IDS_MAX_COUNT: u64 = PATHS_MAX_COUNT as u64 / 2;
 pub(crate) struct Draining(Vec<(Connection, Instant)>);
 
 impl Draining {
-    /// Replaces this node's connections to `peer` that are running out of path IDs and use only the relay.
+    /// Replaces each connection that this node has dialed to `peer`, if it is running out of path IDs and uses only the relay.
     pub(super) async fn replace_worn_out(&mut self, dialer: &Dialer, peer: &Peer) {
         for old in dialer.links.connections_of(peer.info.public_key).into_iter().filter(is_worn_out) {
             // If the replacement fails, stop here. The next periodic check tries again.

@@ -1,10 +1,13 @@
 //! Announces this node's addresses to all other nodes whenever they change, until each node has received them.
 //!
-//! A node that cannot be reached is dialed repeatedly, because it may be looking for this node at an old address.
-//! A node that has the current addresses is not dialed again.
+//! A node that cannot be reached is dialed repeatedly, because it may be looking for this node at an old address. A node that
+//! has the current addresses is not dialed again.
 //!
 //! # Invariants
-//! - At most one hello to a node is in flight, and a failed one is repeated after `HELLO_RETRY_INTERVAL_MS`.
+//!
+//! - At most one announcement to a node is in flight. If the node cannot be reached, the announcement is repeated after
+//!   `HELLO_RETRY_INTERVAL_MS`. A refused one is repeated only after the addresses or the key of one of the two nodes have
+//!   changed.
 //! - One line is logged when this node loses contact with all others, and one when it regains contact.
 
 use std::collections::BTreeMap;

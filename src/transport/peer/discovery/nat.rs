@@ -1,8 +1,9 @@
 //! NAT traversal without an outside service. This node reports to each member the address from which that member's packets
 //! arrive. The member then announces that address as its own.
 //!
-//! Each address is reported once, and again after the member restarts. So the member keeps announcing an address for as long as
-//! any other member uses it. If the member does not announce a reported address, the report is repeated.
+//! A report is sent when the address is first seen or has changed, and again after the member restarts. It is otherwise repeated
+//! only if the member does not announce the address. Because reports are not renewed, the member keeps announcing an address for
+//! as long as any other member uses it.
 //!
 //! # Invariants
 //!

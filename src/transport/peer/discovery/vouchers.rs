@@ -4,7 +4,7 @@
 //!
 //! # Invariants
 //!
-//! An unknown caller sends at most `VOUCHERS_MAX_BYTES`.
+//! This node reads only one message from an unknown caller, of at most `VOUCHERS_MAX_BYTES`.
 
 use std::time::{Duration, Instant};
 

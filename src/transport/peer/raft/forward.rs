@@ -1,4 +1,5 @@
 //! Forwards the requests of this node's clients to the leader. Each class of traffic has one stream, which its requests share.
+//! Reads that the leader serves, disk reports and control plane calls each get a stream of their own instead.
 //!
 //! The classes are separate because a lease renewal or a read index must never wait behind writes of values. Likewise, a small
 //! write must never wait behind a large one.

@@ -6,8 +6,8 @@
 //! # Invariants
 //!
 //! - At most one heartbeat is in flight.
-//! - A heartbeat that times out closes only the stream, not the connection. The follower may just be slow, and a new handshake
-//!   would slow it further.
+//! - If a heartbeat is not answered in time, only the stream is closed, not the connection. The follower may just be slow, and a
+//!   new handshake would slow it further. A timeout while opening the stream does close the connection.
 
 use std::time::{Duration, Instant};
 

@@ -185,7 +185,7 @@ struct AppendPipe {
 }
 
 impl AppendPipe {
-    /// Returns the next answer, or `None` once all requests are answered and no more will come.
+    /// Returns the next answer. Returns `None` if all requests are answered, and the stream has ended or has been idle for `IDLE`.
     async fn next(&mut self) -> Option<Result<AppendResult, RpcError>> {
         // This future is kept across the loop, because a message that is half read cannot be read again.
         let mut result = std::pin::pin!(self.results.recv());

@@ -1,12 +1,13 @@
 //! Screening: limits the memory that iroh spends on the public keys of unknown callers.
 //!
 //! For each handshake that iroh completes, it keeps about 200 bytes for the caller's key until the process exits. So after
-//! `UNSCREENED_MAX_COUNT` unknown callers, this node passes a connection to iroh only if the caller's key is known. Any other
+//! `UNSCREENED_MAX_COUNT` unknown callers, this node passes a connection to iroh only if it knows the caller's key. Any other
 //! caller is disconnected, but may first present one of these proofs:
 //!
 //! - A ticket.
 //! - The cluster secret.
 //! - Vouchers, which are member lists that members have signed.
+//! - A report of runs of `aspen-node recover` that a member has signed.
 //!
 //! If the proof is valid, the caller's key passes the screening at its next attempt.
 //!
@@ -40,8 +41,8 @@ use crate::wire::protocols::{Proof, Protocol};
 /// number.
 pub(crate) const UNSCREENED_MAX_COUNT: u64 = 20_000;
 
-/// The most keys that screening remembers as having presented a valid ticket or secret, so that they pass at their next attempt.
-/// The oldest key is forgotten first.
+/// The most keys that screening remembers as having presented a valid proof, such as a ticket, so that they pass at their next
+/// attempt. The oldest key is forgotten first.
 const SCREENED_KEYS_MAX_COUNT: usize = 1_024;
 
 /// Pause between two checks whether a caller has presented its public key in the handshake. Polling is needed, because iroh

@@ -38,13 +38,14 @@ use crate::ticket::node::{endpoint_addr, public_key};
 use crate::wire::frame::{read_first_within, write_message};
 use crate::wire::messages::{ALPN_RECOVERY, connect};
 
-/// The shortest time between two rounds of asking the other nodes about recoveries and rollbacks. It keeps these calls below the
-/// other nodes' rate limit for unknown callers.
+/// The time from the start of one round of asking the other nodes about recoveries and rollbacks to the start of the next. It
+/// keeps these calls below the other nodes' rate limit for unknown callers. A round may start later on a busy node, and sooner
+/// after `Guard::ask_now`.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The shortest time between two rounds of asking about recoveries, on a node that is still waiting to join its cluster. It is
-/// longer than `ROUND_INTERVAL`, because the members rate-limit such a node as an unknown caller. The rounds must leave enough
-/// of that limit for the node to apply for a node ID.
+/// Replaces `ROUND_INTERVAL` on a node that is still waiting to join its cluster. It is longer, because the members rate-limit
+/// such a node as an unknown caller. The rounds of asking about recoveries must leave enough of that limit for the node to apply
+/// for a node ID.
 const OUTSIDE_ROUND_INTERVAL: Duration = Duration::from_secs(4);
 
 /// Pause before an unreachable member is dialed again. Only the first round of queries after startup retries, because the
@@ -159,9 +160,9 @@ impl SplitWatch {
         Some(true)
     }
 
-    /// Notifies the former members that a run of `aspen-node recover` on this node has removed. It sends them this node's
-    /// statement about the recovery repeatedly. It dials from a new endpoint with a temporary key pair, and stores that endpoint
-    /// in `temporary`. The endpoint uses no relay, because a member that can reach a relay can call this node itself.
+    /// If a run of `aspen-node recover` on this node has removed members, repeatedly sends them this node's statement about the
+    /// recovery. It dials from a new endpoint with a temporary key pair, and stores that endpoint in `temporary`. The endpoint
+    /// uses no relay, because a member that can reach a relay can call this node itself.
     pub(super) async fn call_lost(&self, temporary: &mut Option<Endpoint>) {
         let lost = || -> Vec<NodeInfo> {
             self.lock()

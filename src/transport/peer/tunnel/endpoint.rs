@@ -22,10 +22,10 @@ pub enum TunnelError {
     /// The operating system could not open a socket.
     #[error("no socket can be opened: {0}")]
     Socket(String),
-    /// The cluster does not admit this client's public key.
+    /// The cluster does not admit this client's public key, or it still runs release 0.1.0.
     #[error("the cluster refuses this client: {0}")]
     Refused(String),
-    /// No member answered when the client first tried to connect.
+    /// The client could not connect to any of the members that it dialed. A `Tunnel` returns this only for its first connection.
     #[error("no member of the cluster can be reached ({0})")]
     Unreachable(String),
     /// No member of the ticket's cluster has answered, and the node with this ID now belongs to a different cluster because of
@@ -81,15 +81,17 @@ impl ClientEndpoint {
         Ok(endpoint)
     }
 
-    /// Connects to the relays of these members, and disconnects from all others.
+    /// Makes the relay multiplexer (`RelayMux`) connect to the relays of these members, and disconnect from all others. Does
+    /// nothing if this endpoint has no multiplexer.
     pub(super) fn use_relays_of(&self, members: &[Peer]) {
         if let Some(mux) = &self.relays {
             mux.set_relays(relays_of(members));
         }
     }
 
-    /// Returns an explanation for each relay that refuses this client's key. Such a refusal does not end the tunnel, because it
-    /// may be wrong: a relay is not authenticated, and the node that hosts it may have outdated state.
+    /// Returns an explanation for each relay that refuses this client's key. The list is empty if this endpoint has no relay
+    /// multiplexer (`RelayMux`). Such a refusal does not end the tunnel, because it may be wrong: a relay is not authenticated,
+    /// and the node that hosts it may have outdated state.
     pub(super) fn relay_refusals(&self) -> Vec<Cause> {
         let refusal = |url| Cause {
             observation: format!("the relay {url} does not admit this client's key"),

@@ -45,7 +45,7 @@ struct Heard {
 /// Why a member cannot serve this client.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Trouble {
-    /// The member does not admit this client's key.
+    /// The member does not admit this client's key, or it still runs release 0.1.0.
     #[error("{0}")]
     Refused(String),
     #[error("{0}")]

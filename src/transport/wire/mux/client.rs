@@ -7,8 +7,8 @@
 //!
 //! - A message holds at most `FORWARD_BATCH_MAX_COUNT` requests. Only its last request may take its size beyond
 //!   `FORWARD_BATCH_MAX_BYTES`.
-//! - A request that was never written to the stream is reported as undelivered. Any other request without an answer may have
-//!   been delivered.
+//! - A request is reported as undelivered (`ForwardError::Unreachable`) only if it was never written to the stream. Any other
+//!   request without an answer may have been delivered.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard};

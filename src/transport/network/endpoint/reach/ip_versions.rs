@@ -12,7 +12,8 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use iroh::endpoint::{BindOpts, Builder, InvalidSocketAddr};
 
-/// Adds the sockets for `addr`: one for each IP version if it is a wildcard, and otherwise one.
+/// Adds the sockets for `addr` to `builder`. A wildcard gets an IPv4 socket, and an IPv6 socket if the machine has IPv6. Any
+/// other address gets one socket.
 pub(super) fn bind(builder: Builder, addr: SocketAddr) -> Result<Builder, InvalidSocketAddr> {
     let (required, optional) = sockets(addr);
     let builder = builder.bind_addr(required)?;
