@@ -202,8 +202,8 @@ async fn renew(job: &Job<'_>, current: ChainId, upload: &mut Option<Output>) -> 
 /// Resumes the cluster's newest backup chain in the directory, which another instance of the command may have started. Starts a
 /// new chain instead if that one cannot be resumed.
 ///
-/// `previous` is the chain that this command wrote last, and is never resumed. If `previous` is set, a chain that is itself due
-/// to be replaced is not resumed either.
+/// `previous` is the chain that this command wrote last, and is never resumed. If `previous` is set, a chain that is unsealed, or
+/// that is itself due to be replaced, is not resumed either.
 async fn next_chain(
     job: &Job<'_>,
     previous: Option<ChainId>,

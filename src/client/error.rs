@@ -57,7 +57,7 @@ pub enum ClientError {
         error: Box<ErrorBody>,
         /// The address of the node that returned the error.
         address: Address,
-        /// What an attempt of this request may have changed. `None` if it has changed no keys and none of the cluster's configuration.
+        /// What an attempt of this request may have changed. `None` if [`Self::is_outcome_unknown`] is false.
         outcome_unknown: Option<Effect>,
     },
     /// No node answered in time.
@@ -69,7 +69,7 @@ pub enum ClientError {
         waited_ms: u64,
         /// Why the last attempt failed.
         reason: String,
-        /// What an attempt of this request may have changed. `None` if it has changed no keys and none of the cluster's configuration.
+        /// What an attempt of this request may have changed. `None` if [`Self::is_outcome_unknown`] is false.
         outcome_unknown: Option<Effect>,
     },
     /// The response cannot be parsed. For example, it comes from a proxy or another server that is not an Aspen node, or from a
@@ -82,7 +82,7 @@ pub enum ClientError {
         status: u16,
         /// The reason why the answer is not understood.
         reason: String,
-        /// What the request may have changed. `None` if it has changed no keys and none of the cluster's configuration.
+        /// What the request may have changed. `None` if [`Self::is_outcome_unknown`] is false.
         outcome_unknown: Option<Effect>,
     },
     /// A node of another cluster answered, and no node of the client's cluster served the request.
@@ -104,8 +104,7 @@ pub enum ClientError {
         is_remembered: bool,
         /// If one of the client's other addresses did not answer at all, the reason why.
         elsewhere: Option<String>,
-        /// What the request may have changed, in either of the two clusters. `None` if it has changed no keys and none of the
-        /// cluster's configuration.
+        /// What the request may have changed, in either of the two clusters. `None` if [`Self::is_outcome_unknown`] is false.
         outcome_unknown: Option<Effect>,
     },
     /// The client is at its limit of writes in flight, and this write timed out while it waited for its turn.
@@ -142,8 +141,8 @@ pub enum ClientError {
 }
 
 impl ClientError {
-    /// Whether the request may have taken effect, or may still do so. This is always false for requests that change neither keys
-    /// nor the cluster's configuration, such as granting a lease or taking a snapshot.
+    /// Whether the request may have taken effect, or may still do so. This is always false for reads, for grants and renewals
+    /// of leases, and for operations on one node, such as taking a snapshot or starting an election.
     pub fn is_outcome_unknown(&self) -> bool {
         self.outcome_unknown().is_some()
     }

@@ -14,8 +14,8 @@ use aspen_store::testing::planted::{self, Bug};
 use super::report::Condition;
 use super::view::Contact;
 
-/// A member counts as caught up if it has reached the index that was the leader's commit index this long ago. The margin allows
-/// for a slow link, and for the age of the member's last report.
+/// How far a member may lag and still count as caught up: it must have applied what the leader had committed this long ago. The
+/// margin allows for a slow link, and for the age of the member's last report. `Contacts::update` has the other conditions.
 pub const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(3);
 
 /// Time for which a learner must have been caught up and reachable without a break before it becomes a voter.

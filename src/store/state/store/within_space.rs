@@ -1,8 +1,9 @@
 //! Aborts a backup or a snapshot before its temporary file takes the disk space that the log needs.
 //!
-//! The node keeps a reserve of free disk space, and clients' writes fail while a file uses that reserve. So before a backup's
-//! file first uses the reserve, its final length is computed, and writing continues only if that length fits on the disk. That
-//! length can exceed the state's size, because a backup in etcd's format holds uncompressed values.
+//! That space is the last part of the node's disk reserve. The file may use the rest of the reserve, but clients' writes fail
+//! while it does. A backup that cannot finish should not block them. So before a backup first uses the reserve, its final length
+//! is computed, and the backup is aborted at once if it would reach the last part. The state's size is no substitute for that
+//! length, because a backup in etcd's format holds uncompressed values.
 
 use std::io::{self, Write};
 use std::sync::Arc;
