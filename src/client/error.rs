@@ -189,7 +189,7 @@ impl ClientError {
             }
             Some(Effect::Write) => return "read the keys to see whether the write took effect",
             Some(Effect::Change) => {
-                return "check the quorum with `aspen status`. That command, `aspen member list`, `aspen ticket list`, `aspen user get` or `aspen role get` then shows whether the change took effect";
+                return "check the quorum with `aspen status`. That command, `aspen member list`, `aspen peer list`, `aspen ticket list`, `aspen user get` or `aspen role get` then shows whether the change took effect";
             }
             Some(Effect::Staging) => {
                 return "the cluster's keys are unchanged; try again, unless another restore has started in the meantime";
