@@ -24,8 +24,8 @@ ALL_GROUPS=(short processes suites hiqlite simulation static)
 declare -A STEPS_OF=(
   [short]='format lint-scripts imports messages runner suites-are-run shared-build nextest build clippy short-tests'
   [processes]='next-version without-hiqlite long-tests'
-  # The longest come first.
-  [suites]='hosts kubernetes etcd-clients locks memory openapi console s3 smoke sites monitoring nat nix documents deploy'
+  # The longest come first, except for SUITE_THAT_RUNS_ALONE.
+  [suites]='hosts kubernetes etcd-clients locks openapi console s3 smoke sites monitoring nat nix documents deploy memory'
   [hiqlite]='hiqlite-build hiqlite-clippy hiqlite-tests hiqlite-smoke'
   [simulation]='simulation-clippy simulation-test simulate simulate-planted'
   [static]='deny fuzz-lock default-build rustdoc doctests netdev-clippy benchmarks-clippy api'
@@ -34,6 +34,9 @@ declare -A STEPS_OF=(
 OTHER_STEPS='advisories stress'
 # A suite mostly waits for timers. More than this would starve the nodes of a machine with two cores.
 SUITE_WORKERS_COUNT=3
+# This suite floods its nodes, and checks that they still answer another client in time. Beside other suites, the nodes
+# would get too little CPU time for that.
+SUITE_THAT_RUNS_ALONE=memory
 
 list() {
   local group
@@ -51,6 +54,7 @@ run_step() {
 suite_worker() {
   local suite
   for suite in ${STEPS_OF[suites]}; do
+    [[ $suite != "$SUITE_THAT_RUNS_ALONE" ]] || continue
     ! mkdir "$STATE/$suite.worker" 2>/dev/null || run_step "$suite"
   done
 }
@@ -69,6 +73,7 @@ run_suites() {
   exit_if_interrupted
   for _ in $(seq "$SUITE_WORKERS_COUNT"); do in_background suite_worker; done
   await_background
+  run_step "$SUITE_THAT_RUNS_ALONE"
 }
 
 names=("${@-short}")
