@@ -161,7 +161,7 @@ def back_up(cluster: SecuredCluster) -> None:
         member.succeed("aspen put greeting hello")
         before = content(member)
         follow_examples(member, BACKUP)
-        run_in(member, "/root", blocks(BACKUP, "Back up", "sh")[0])
+        run_in(member, "/root", blocks(BACKUP, "Download with curl", "sh")[0])
         member.succeed("aspen del --prefix /app/", "aspen restore /root/download.aspen --replace")
         assert content(member) == before
     with subtest("the timer's service writes to another directory"):
