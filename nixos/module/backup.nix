@@ -2,6 +2,7 @@
 {
   config,
   lib,
+  options,
   pkgs,
   ...
 }:
@@ -35,12 +36,15 @@ let
   directory = escape cfg.backup.directory;
   credential = name: file: lib.optional (file != null) "${name}:${file}";
 
+  # Otherwise the default of the package's unit applies, which may also keep backups by their age.
+  isKeepSet = options.services.aspen.backup.keep.highestPrio < (lib.mkOptionDefault null).priority;
+
   service = {
     path = [ cfg.package ];
     environment = {
       ASPEN_ADDR = lib.defaultTo (address.ownUrl cfg.settings.http_addr) cfg.backup.url;
       BACKUP_DIRECTORY = directory;
-      BACKUP_KEEP = toString cfg.backup.keep;
+      BACKUP_KEEP = lib.mkIf isKeepSet (toString cfg.backup.keep);
       BACKUP_RECIPIENTS = lib.mkIf (recipients != [ ]) (lib.concatStringsSep "," recipients);
       BACKUP_S3_URL = ifSet s3.url;
       AWS_ENDPOINT_URL = ifSet s3.endpoint;
@@ -84,7 +88,10 @@ in
       type = types.ints.positive;
       default = 7;
       example = 30;
-      description = "How many backups are kept, or how many chains with {option}`backup.follow`.";
+      description = ''
+        How many backups are kept, or how many chains with {option}`backup.follow`. Unless you set it, the last backup
+        of each of seven days is kept too, so that members that share a directory keep a week.
+      '';
     };
 
     url = optional (types.strMatching "https://.+") "https://berlin.example.com:4600" ''

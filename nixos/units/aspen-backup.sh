@@ -1,5 +1,6 @@
 #!/bin/sh
 # Takes a backup into $BACKUP_S3_URL, or else into $BACKUP_DIRECTORY, and keeps the latest $BACKUP_KEEP of this cluster.
+# A value such as 7d keeps the latest seven, and also the last backup of each of seven days.
 # With --follow it keeps chains there instead, and starts a new one after each $BACKUP_FULL_EVERY.
 #
 # It is encrypted to the age public keys in $BACKUP_RECIPIENTS, if there are any. The node is found by ASPEN_ADDR, and
@@ -38,8 +39,15 @@ case "${BACKUP_S3_URL:-s3://}" in
   *) echo "BACKUP_S3_URL must be s3://BUCKET/DIRECTORY" >&2 && exit 2 ;;
 esac
 
-[ "${1:-}" != --follow ] || set -- --follow --full-every "${BACKUP_FULL_EVERY:-24h}"
-set -- "$@" "${destination%/}/" --keep "$BACKUP_KEEP"
+count="${BACKUP_KEEP%d}"
+if [ "${1:-}" = --follow ]; then
+  set -- --follow --full-every "${BACKUP_FULL_EVERY:-24h}"
+  # Chains are only counted, so `aspen` must get any d, and refuse it.
+  count="$BACKUP_KEEP"
+elif [ "$count" != "$BACKUP_KEEP" ]; then
+  set -- "$@" --keep-daily "$count"
+fi
+set -- "$@" "${destination%/}/" --keep "$count"
 [ -z "${BACKUP_FORMAT:-}" ] || set -- "$@" --format "$BACKUP_FORMAT"
 # systemd splits an unquoted value at its spaces, so commas separate keys too.
 for recipient in $(echo "${BACKUP_RECIPIENTS:-}" | tr , ' '); do
