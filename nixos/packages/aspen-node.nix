@@ -42,8 +42,10 @@ rustPlatform.buildRustPackage (finalAttrs: {
       install -D --mode=444 ${units}/$unit $out/lib/systemd/system/$unit
     done
     install -D --mode=555 ${../units/aspen-backup.sh} $out/libexec/aspen-backup
+    install --mode=555 ${../units/aspen-check-credentials.sh} $out/libexec/aspen-check-credentials
     substituteInPlace $out/lib/systemd/system/aspen.service \
       --replace-fail /usr/bin/aspen-node $out/bin/aspen-node \
+      --replace-fail /usr/libexec $out/libexec \
       --replace-fail /bin/kill ${lib.getExe' util-linux "kill"}
     substituteInPlace $out/lib/systemd/system/aspen-{ready,connect}.service \
       --replace-fail /usr/bin/aspen $out/bin/aspen

@@ -121,7 +121,7 @@ units() {
   done
   mkdir -p "$WORK/units"
   for unit in nixos/units/*.service nixos/units/*.timer; do
-    sed -E "s#^(Exec[A-Za-z]+=)/usr/[^ ]+#\1/bin/true#; $unknown" "$unit" >"$WORK/units/${unit##*/}"
+    sed -E "s#^(Exec[A-Za-z]+=[+]?)/usr/[^ ]+#\1/bin/true#; $unknown" "$unit" >"$WORK/units/${unit##*/}"
   done
 }
 verify_units() {

@@ -6,6 +6,7 @@ install_shared_files() {
   local arch=$1 manuals=$2 prefix=$3 folder
   install -D -m 644 -t "$prefix/lib/systemd/system" nixos/units/*.service nixos/units/*.timer
   install -D nixos/units/aspen-backup.sh "$prefix/libexec/aspen-backup"
+  install nixos/units/aspen-check-credentials.sh "$prefix/libexec/aspen-check-credentials"
   install -D -m 644 -t "$prefix/share/aspen" scripts/packages/aspen.toml
   install -D -m 644 -t "$prefix/share/aspen/monitoring" nixos/monitoring/{dashboard.json,alerts.yml}
   install -D -m 644 -t "$prefix/share/doc/aspen" aspen.example.toml {README,CHANGELOG,SECURITY}.md LICENSE-{APACHE,MIT}
@@ -28,6 +29,6 @@ reproducible_tar() {
 write_archive() {
   local name="aspen-$VERSION-$1-linux"
   cp -r "$2" "$WORK/$name"
-  sed -i -E 's#^(Exec[A-Za-z]+=)/usr/(bin|libexec)/aspen#\1/usr/local/\2/aspen#' "$WORK/$name"/lib/systemd/system/*
+  sed -i -E 's#^(Exec[A-Za-z]+=[+]?)/usr/(bin|libexec)/aspen#\1/usr/local/\2/aspen#' "$WORK/$name"/lib/systemd/system/*
   reproducible_tar 0 -C "$WORK" -c "$name" | gzip -n >"$3/$name.tar.gz"
 }

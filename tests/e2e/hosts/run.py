@@ -57,10 +57,11 @@ def place(layer: Path, package: Path, units: Path) -> None:
     target.mkdir(parents=True)
     for unit in [*units.glob("*.service"), *units.glob("*.timer")]:
         shutil.copy2(unit, target)
-    script = layer / "usr/libexec/aspen-backup"
-    script.parent.mkdir(parents=True)
-    shutil.copy2(units / "aspen-backup.sh", script)
-    script.chmod(0o755)
+    (layer / "usr/libexec").mkdir()
+    for source in units.glob("*.sh"):
+        script = layer / "usr/libexec" / source.stem
+        shutil.copy2(source, script)
+        script.chmod(0o755)
 
 
 def prepare(machine: Driver, host: Host) -> None:
