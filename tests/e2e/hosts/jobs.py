@@ -1,21 +1,15 @@
-"""The scenario `jobs`: runs the commands of docs/jobs.md on the members of a cluster with TLS and logins."""
+"""The scenario `jobs`: runs the commands of docs/jobs.md on the members of the secured cluster."""
 
 import json
 import re
-import subprocess
-import tempfile
 from pathlib import Path
 
 from driver import Driver, subtest
-from machines import IROH_PORT, Host
-from network import address
+from machines import Host
+from secured import DESK, MEMBERS, WAIT_S, SecuredCluster, fresh_hosts, run_in
 
 PAGE = Path(__file__).parents[3] / "docs/jobs.md"
 EXAMPLE_CLUSTER_ID = "7ab6271e-ca92-46c2-865a-39464a5ce2dd"
-MEMBERS = ("berlin", "paris", "rome")
-# The limit of every wait, with much to spare for busy machines.
-WAIT_S = 120
-ADMIN = "aspen --addr https://berlin:4600 --ca-cert /etc/aspen-tls/ca.pem --token-file /etc/credstore/aspen.http-token"
 
 # By default, systemd may itself signal the first step of the cleanup, so only the second one must succeed.
 WORKER = """\
@@ -28,42 +22,11 @@ wait
 APP_UNIT = "[Service]\nExecStart=tail -f /dev/null\nExecReload=cp /etc/app.conf /run/app.loaded\n"
 
 
-def certificate_files() -> dict[str, str]:
-    """A self-signed certificate for all members, which is also their clients' CA file."""
-    names = ",".join(f"DNS:{name}" for name in MEMBERS)
-    command = f"openssl req -x509 -newkey rsa:2048 -noenc -subj /CN=aspen -addext subjectAltName={names}"
-    with tempfile.TemporaryDirectory() as directory:
-        words = [*command.split(), "-keyout", "key.pem", "-out", "ca.pem"]
-        subprocess.run(words, cwd=directory, check=True, capture_output=True)
-        return {f"/etc/aspen-tls/{file.name}": file.read_text() for file in Path(directory).iterdir()}
-
-
 def hosts() -> dict[str, Host]:
-    settings: dict[str, object] = {
-        "initial_cluster": MEMBERS,
-        "http_addr": "0.0.0.0:4600",
-        "tls_cert": "/etc/aspen-tls/ca.pem",
-        "tls_key": "/etc/aspen-tls/key.pem",
-    }
-    files: dict[str, str | bytes] = {
-        "/etc/hosts": "".join(f"{address(1, number)} {name}\n" for number, name in enumerate(MEMBERS, 1)),
-        "/usr/local/bin/worker": WORKER,
-        "/etc/systemd/system/app.service": APP_UNIT,
-        **certificate_files(),
-    }
-    for secret in ("cluster-secret", "http-token", "password.app"):
-        files[f"/etc/credstore/aspen.{secret}"] = f"the-{secret}-for-tests-as-everyone-can-read-it\n"
-    ports = f"udp dport {IROH_PORT} accept; tcp dport 4600 accept"
-    return {name: Host(number, settings, open_ports=ports, files=files) for number, name in enumerate(MEMBERS, 1)}
-
-
-def enable_logins(member: Driver) -> None:
-    member.wait_until_succeeds(f"{ADMIN} put /app/config first", WAIT_S)
-    member.succeed(f"{ADMIN} role add app", f"{ADMIN} role grant-permission app readwrite --prefix /app/")
-    for user in ("root", "app"):
-        member.succeed(f"{ADMIN} user add {user} --new-password-file /etc/credstore/aspen.password.app")
-        member.succeed(f"{ADMIN} user grant-role {user} {user}")
-    member.succeed(f"{ADMIN} auth enable")
+    fresh = fresh_hosts((*MEMBERS, DESK))
+    for host in fresh.values():
+        host.files |= {"/usr/local/bin/worker": WORKER, "/etc/systemd/system/app.service": APP_UNIT}
+    return fresh
 
 
 def events(machines: list[Driver]) -> list[str]:
@@ -74,7 +37,7 @@ def events(machines: list[Driver]) -> list[str]:
 
 
 def await_queue(member: Driver, count: int) -> None:
-    queue = f"{ADMIN} range --prefix /app/worker.lock/ --keys-only"
+    queue = "aspen range --prefix /app/worker.lock/ --keys-only"
     member.wait_until_succeeds(f"test $({queue} | wc -l) = {count}", WAIT_S)
 
 
@@ -88,19 +51,19 @@ def stop_cleanly(host: Driver, unit: str) -> None:
 
 
 def check(machines: dict[str, Driver]) -> None:
-    for machine in machines.values():
-        machine.start()
-    berlin, paris, rome = (machines[name] for name in MEMBERS)
-    enable_logins(berlin)
-    cluster_id = json.loads(berlin.succeed(f"{ADMIN} --json status"))["cluster_id"]
+    cluster = SecuredCluster(machines)
+    berlin, paris, rome = cluster.members
+    berlin.succeed("aspen put /app/config first")
+    cluster_id = json.loads(berlin.succeed("aspen --json status"))["cluster_id"]
     settings, lock_unit, watch_unit = re.findall(r"```sh systemd\n(.*?)```", PAGE.read_text(), re.DOTALL)
-    for machine in machines.values():
-        machine.succeed(settings.replace(EXAMPLE_CLUSTER_ID, cluster_id))
+    for member in cluster.members:
+        cluster.at_desk(f"scp -rp app root@{member.name}:")
+        run_in(member, "/root", settings.replace(EXAMPLE_CLUSTER_ID, cluster_id))
 
     with subtest("the watch's unit keeps the file up to date, and stops without a failure"):
         rome.succeed("systemctl start app", watch_unit)
         rome.wait_until_succeeds("grep -x first /run/app.loaded", WAIT_S)
-        berlin.succeed(f"{ADMIN} put /app/config second")
+        berlin.succeed("aspen put /app/config second")
         rome.wait_until_succeeds("grep -x second /run/app.loaded", WAIT_S)
         stop_cleanly(rome, "render-config")
 

@@ -32,12 +32,13 @@ postgresql:
 
 
 class Patroni:
-    def __init__(self, host: Driver, token: str):
+    def __init__(self, host: Driver, ca: str, token: str):
         """Starts it. The first one creates the database, and later ones copy it."""
         self.host = host
-        store = fill_in(blocks("etcd.md", "Patroni", "yaml")[0], "TOKEN", token)
+        store = fill_in(blocks("etcd.md", "Patroni", "yaml")[0], "TOKEN", token.strip())
         programs = host.succeed("echo /usr/lib/postgresql/*/bin").strip()
         own = CONFIGURATION.format(name=host.name, api_port=API_PORT, postgres_port=POSTGRES_PORT, programs=programs)
+        write(host, "/etc/patroni/ca.pem", ca)
         write(host, "/etc/patroni/config.yml", store + own)
         host.succeed("systemctl start patroni")
 

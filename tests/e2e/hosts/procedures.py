@@ -1,23 +1,24 @@
 """The scenario `procedures`: follows the operating guides on the secured cluster, with the guides' own commands."""
 
-import contextlib
 import json
 import re
 import shlex
-from collections.abc import Iterator
 
 from driver import Driver, subtest
 from machines import Host
 from manual import DOCS, UUID, blocks, commands, fill_in, matches
 from secured import (
+    ACCESS,
     DESK,
     ETCDCTL_TIMEOUTS,
     MEMBERS,
     RECIPE,
     SECRETS,
+    SPARE,
     WAIT_S,
     SecuredCluster,
-    copy,
+    await_chain,
+    content,
     fresh_hosts,
     install_package,
     invocation,
@@ -25,51 +26,18 @@ from secured import (
     run_in,
     write,
 )
+from writers import await_more, retrying, writing
 
 BACKUP = "operating/backup.md"
 CHAINS = "operating/backup-chains.md"
-MEMBERSHIP = "operating/membership.md"
 MONITORING = "operating/monitoring.md"
 RECOVERY = "operating/recovery.md"
 UPGRADE = "operating/upgrade.md"
-SPARE = "oslo"
-
-# It ends with an error if a write fails.
-WRITER = """\
-export ASPEN_USER=app ASPEN_PASSWORD_FILE=$PWD/aspen.password.app
-number=0
-until [ -e {name}.stop ]; do
-  key=/app/{name}/$((++number))
-  aspen --timeout {timeout_s} put $key written
-  echo $key >>{name}.written
-  sleep 0.5
-done
-"""
+OTHER_DISK = "/mnt/backup/aspen/"
 
 
 def hosts() -> dict[str, Host]:
     return fresh_hosts((*MEMBERS, SPARE, DESK))
-
-
-def content(member: Driver) -> str:
-    """All keys with their values."""
-    return member.succeed("aspen export --prefix ''")
-
-
-@contextlib.contextmanager
-def writing(cluster: SecuredCluster, name: str) -> Iterator[None]:
-    """Has the program write from before the block until after it. No write may fail, or be missing on any member."""
-    cluster.start_at_desk(name, cluster.login("root") + WRITER.format(name=name, timeout_s=WAIT_S))
-    cluster.await_at_desk(name, f"test -s {name}.written")
-    yield
-    count = int(cluster.at_desk(f"wc -l <{name}.written"))
-    cluster.await_at_desk(name, f"test $(wc -l <{name}.written) -gt {count}")
-    cluster.at_desk(f"touch {name}.stop")
-    cluster.finish_at_desk(name)
-    written = sorted(cluster.at_desk(f"cat {name}.written").split())
-    for member in cluster.members:
-        stored = sorted(re.findall(rf"/app/{name}/\d+", content(member)))
-        assert stored == written, f"{member.name} has {stored}, and the program wrote {written}"
 
 
 def follow_examples(member: Driver, page: str) -> list[tuple[str, str]]:
@@ -106,19 +74,31 @@ def undo(cluster: SecuredCluster) -> None:
 
 
 def log_in(cluster: SecuredCluster) -> None:
-    with subtest("the operator and the program log in"):
-        operator, program = blocks(RECIPE, "Log in", "sh")
-        assert cluster.at_desk(operator).count("serving") > len(MEMBERS)
-        cluster.at_desk(ETCDCTL_TIMEOUTS + program)
-        assert cluster.at_desk(cluster.login("root") + "aspen get /app/greeting") == "hello"
+    with subtest("the program logs in"):
+        cluster.at_desk(ETCDCTL_TIMEOUTS + blocks(RECIPE, "Admit a program", "sh")[1])
+        assert cluster.members[0].succeed("aspen get /app/greeting") == "hello"
     with subtest("other keys, clients without a login, and other users of a member are refused"):
-        assert "permission denied" in cluster.at_desk(cluster.login("app") + "! etcdctl put /other value 2>&1")
+        assert "permission denied" in cluster.at_desk(cluster.login() + "! etcdctl put /other value 2>&1")
         # Over HTTP/2, Debian's curl fails if a refusal arrives before it has sent the body.
-        read = "curl -s --http1.1 -o /dev/null -w '%{http_code}' --cacert ca.pem https://berlin:4600/read --json"
+        read = "curl -s --http1.1 -o /dev/null -w '%{http_code}' --cacert app/ca.pem https://berlin:4600/read --json"
         assert cluster.at_desk(read + """ '{"get": {"key": "/app/greeting"}}'""") == "401"
         nobody = "runuser -u nobody -- "
         assert cluster.members[0].execute(nobody + "aspen get /app/greeting")[0] == 4
-        cluster.members[0].fail(nobody + "cat /etc/aspen-tls/node-key.pem", nobody + "ls /etc/credstore")
+        cluster.members[0].fail(nobody + "cat /etc/credstore/aspen.cluster-secret", nobody + "aspen token")
+
+
+def open_console(cluster: SecuredCluster) -> None:
+    with subtest("the console is reached without the CA, and still demands a token"), writing(cluster, "console"):
+        on_member, forward = blocks("console.md", "On a secured cluster", "sh")
+        token = run_in(cluster.members[0], "/root", on_member).split()[-1]
+        cluster.start_at_desk("forward", f"exec {forward}")
+        url = "http://127.0.0.1:4680"
+        cluster.await_at_desk("forward", f"curl -fsSL -H 'accept: text/html' {url}/ | grep -i '<html'")
+        audit = f"curl -s -o /dev/null -w '%{{http_code}}' -H 'origin: {url}' {url}/audit"
+        assert cluster.at_desk(audit) == "401"
+        assert cluster.at_desk(f"{audit} --oauth2-bearer {token}") == "200"
+        assert "4680" not in cluster.at_desk(cluster.login() + "etcdctl member list")
+        cluster.desk.succeed("systemctl stop forward")
 
 
 def restart_and_upgrade(cluster: SecuredCluster) -> None:
@@ -141,11 +121,7 @@ def restart_and_upgrade(cluster: SecuredCluster) -> None:
 
 
 def monitor(cluster: SecuredCluster) -> None:
-    with subtest("Prometheus scrapes all members with the guide's token and configuration"):
-        member = cluster.members[0]
-        [create_token] = blocks(MONITORING, "Prometheus and Grafana", "console")
-        run_in(member, "/root", create_token.removeprefix("$ "))
-        copy(member, "/root/aspen.token", cluster.desk, SECRETS)
+    with subtest("Prometheus scrapes all members with the guide's configuration"):
         write(cluster.desk, f"{SECRETS}/alerts.yml", (DOCS.parent / "nixos/monitoring/alerts.yml").read_text())
         [configuration] = blocks(MONITORING, "Prometheus and Grafana", "yaml")
         write(cluster.desk, f"{SECRETS}/prometheus.yml", fill_in(configuration, "interval: 15s", "interval: 3s"))
@@ -171,25 +147,19 @@ def back_up(cluster: SecuredCluster) -> None:
         member.succeed("aspen backup --check /mnt/backup/aspen/aspen-*.backup")
 
 
-def await_chain(member: Driver, value: str) -> None:
-    """Writes a value, and waits until the chain has it."""
-    member.succeed(f"aspen put /app/chained {value}")
-    member.wait_until_succeeds(f"test $(aspen get /app/chained --backup /mnt/backup/aspen/) = {value}", WAIT_S)
-
-
 def keep_chain(cluster: SecuredCluster) -> None:
     member = cluster.members[0]
     with subtest("the command writes a chain"):
         [follow] = blocks(CHAINS, "Write a chain", "sh")
         member.succeed(f"systemd-run --unit by-hand --setenv HOME=/root {follow}")
-        await_chain(member, "by-hand")
+        await_chain(member, "by-hand", OTHER_DISK)
         member.succeed("systemctl stop by-hand")
     with subtest("the service continues it, and the chain restores the newest state and an earlier one"):
         [service] = blocks(CHAINS, "Run it as a service", "sh")
         edit_unit(member, service, blocks(BACKUP, "Schedule backups", "ini")[0])
         revision = re.search(r"revision (\d+)", member.succeed("aspen put /app/chained earlier"))[1]
         earlier = content(member)
-        await_chain(member, "newest")
+        await_chain(member, "newest", OTHER_DISK)
         newest = content(member)
         run_in(member, "/root", blocks(CHAINS, "Check a chain", "sh")[0])
         # The chain would otherwise record the delete below.
@@ -201,29 +171,14 @@ def keep_chain(cluster: SecuredCluster) -> None:
         member.succeed("systemctl start aspen-backup-follow")
 
 
-def await_members(cluster: SecuredCluster) -> None:
-    """Waits until the members are exactly the cluster's machines, and all vote."""
-    for member in cluster.members:
-        member.wait_until_succeeds("aspen doctor", WAIT_S)
-    first = cluster.members[0]
-    first.wait_until_succeeds(f"test $(aspen --json member list | grep -o node_id | wc -l) = {len(MEMBERS)}", WAIT_S)
-    listed = json.loads(first.succeed("aspen --json member list"))
-    assert sorted(entry["name"] for entry in listed if entry["role"] != "learner") == sorted(cluster.names), listed
-
-
 def replace_machine(cluster: SecuredCluster) -> None:
     with subtest("a new machine replaces a dead one, and no write fails"), writing(cluster, "replace"):
         cluster.members[-1].crash()
-        cluster.names[-1] = SPARE
-        for member in cluster.members[:-1]:
-            run_in(member, "/root", blocks(MEMBERSHIP, "Edit the list", "sh")[0])
-        cluster.set_up([cluster.machines[SPARE]])
-        await_members(cluster)
+        cluster.replace_last()
 
 
-def recover(cluster: SecuredCluster) -> str:
-    """Returns the ID of the new cluster."""
-    with subtest("one survivor recovers the cluster with its keys and users, and the backups go on"):
+def recover(cluster: SecuredCluster) -> None:
+    with subtest("one survivor recovers the cluster with its keys and clients, and the backups go on"):
         on_survivor, on_others, on_all = blocks(RECOVERY, "Recover under systemd", "sh")
         survivor, *others = cluster.members
         before = content(survivor)
@@ -238,40 +193,57 @@ def recover(cluster: SecuredCluster) -> str:
         run_in(survivor, "/root", fill_in(accept, "/var/lib/aspen-backup", "/mnt/backup/aspen"))
         for member in others:
             run_in(member, "/root", accept)
-        await_members(cluster)
+        cluster.await_members()
         for member in cluster.members:
             assert content(member) == before
-        assert cluster.at_desk(cluster.login("app") + "etcdctl get --print-value-only /app/greeting") == "hello\n"
+        assert cluster.at_desk(cluster.login() + "etcdctl get --print-value-only /app/greeting") == "hello\n"
         survivor.wait_until_succeeds(f"ls /mnt/backup/aspen/chain-{cluster_id}*", WAIT_S)
+
+
+def rebuild(cluster: SecuredCluster) -> str:
+    """Returns the ID of the new cluster."""
+    first = cluster.members[0]
+    forget, restore = blocks(RECIPE, "Rebuild from a backup", "sh")
+    with subtest("members that have all lost their data form no second cluster"):
+        cluster.at_desk("ssh root@berlin aspen backup - >monday.aspen")
+        before = content(first)
+        for member in cluster.members:
+            member.succeed("systemctl stop aspen", "rm -r /var/lib/private/aspen/*")
+        for member in cluster.members:
+            member.succeed("systemctl start aspen")
+        first.wait_until_succeeds("systemctl show -P StatusText aspen | grep manual", WAIT_S)
+    with subtest("a rebuilt cluster admits the program's files, but only after the restore"), retrying(cluster, "new"):
+        cluster.at_desk(cluster.with_names(forget))
+        first.succeed(f"rm -r {OTHER_DISK}.state")
+        cluster.set_up(cluster.names)
+        await_more(cluster, "new", "failed")
+        assert "/app/" not in content(first)
+        cluster.at_desk(restore)
+        assert set(before.splitlines()) <= set(content(first).splitlines())
+    cluster_id = json.loads(first.succeed("aspen --json status"))["cluster_id"]
+    cluster.at_desk(cluster.login() + f"aspen --cluster-id {cluster_id} status")
     return cluster_id
 
 
-def renew_certificates(cluster: SecuredCluster) -> None:
-    with subtest("the members serve renewed certificates without a restart"):
-        cluster.fill_directories()
-        for member in cluster.members:
-            before = invocation(member)
-            cluster.run_in_copy(member, blocks(RECIPE, "Renew the certificates", "sh")[0])
-            served = f"openssl s_client -connect {member.name}:4600 </dev/null | openssl x509"
-            cluster.desk.wait_until_succeeds(f"{served} | cmp - {SECRETS}/{member.name}/node.pem", WAIT_S)
-            assert invocation(member) == before
-
-
 def require_certificates(cluster: SecuredCluster, cluster_id: str) -> None:
-    with subtest("with client certificates, root's commands, the backups and the program work"):
-        make, require, use = blocks(RECIPE, "Require client certificates", "sh")
-        cluster.at_desk(make)
+    make, require = blocks(ACCESS, "Require client certificates", "sh")
+    [settings] = blocks(ACCESS, "Require client certificates", "toml")
+    cluster.at_desk(make)
+    certified = "export {ASPEN_CERT,ETCDCTL_CERT,ETCDCTL_KEY}=app.pem\n"
+    with subtest("requiring client certificates fails no write"), writing(cluster, "certified", certified):
         for member in cluster.members:
-            copy(cluster.desk, f"{SECRETS}/root.pem", member, "/root")
+            member.succeed(f"printf %s {shlex.quote(settings)} >>/etc/aspen/aspen.toml")
+        for member in cluster.members:
+            cluster.at_desk(f"scp client-ca.pem root.pem root@{member.name}:")
             run_in(member, "/root", require)
+    with subtest("root's commands and the backups still work, and a certificate has only its user's permissions"):
         for member in cluster.members:
-            member.fail("aspen status")
-            run_in(member, "/root", f"{use}aspen backup certified.aspen; systemctl start aspen-backup")
-        without_password = cluster.login("app") + "unset ETCDCTL_USER; export ETCDCTL_{CERT,KEY}=app.pem\n"
-        cluster.at_desk(without_password + "etcdctl put /app/certified yes")
-        assert "permission denied" in cluster.at_desk(without_password + "! etcdctl put /other value 2>&1")
-        read_chain = f"aspen get /app/certified --backup /mnt/backup/aspen/chain-{cluster_id}"
-        cluster.members[0].wait_until_succeeds(read_chain, WAIT_S)
+            run_in(member, "/root", "aspen backup certified.aspen; systemctl start aspen-backup")
+        await_chain(cluster.members[0], "certified", f"{OTHER_DISK}chain-{cluster_id}")
+        assert "certificate" in cluster.at_desk(cluster.login() + "! aspen get /app/greeting 2>&1")
+        without_token = cluster.login() + certified + "unset ETCDCTL_USER\n"
+        assert "permission denied" in cluster.at_desk(without_token + "! etcdctl put /other value 2>&1")
+        cluster.at_desk(fill_in(without_token, "app.pem", "kubernetes.pem") + "etcdctl put /other value")
 
 
 def check(machines: dict[str, Driver]) -> None:
@@ -279,10 +251,11 @@ def check(machines: dict[str, Driver]) -> None:
     undo(cluster)
     log_in(cluster)
     restart_and_upgrade(cluster)
+    open_console(cluster)
     monitor(cluster)
     back_up(cluster)
     keep_chain(cluster)
     replace_machine(cluster)
-    cluster_id = recover(cluster)
-    renew_certificates(cluster)
+    recover(cluster)
+    cluster_id = rebuild(cluster)
     require_certificates(cluster, cluster_id)

@@ -1,7 +1,7 @@
 """The scenario `programs`: programs that were written for etcd use the secured cluster.
 
-Patroni has a client token. Three clients log in as the user `app`, with a password: etcdctl and npm's etcd3 speak gRPC,
-and Patroni's library speaks to the JSON gateway.
+Patroni has a client token. While it runs, authentication is turned on, and three clients log in as the user `shop`,
+with a password: etcdctl and npm's etcd3 speak gRPC, and Patroni's library speaks to the JSON gateway.
 """
 
 import json
@@ -11,8 +11,9 @@ from driver import Driver, subtest
 from machines import Host
 from manual import blocks
 from patroni import API_PORT, POSTGRES_PORT, Patroni
-from secured import DESK, MEMBERS, WAIT_S, SecuredCluster, fresh_hosts, restart, write
+from secured import DESK, MEMBERS, WAIT_S, SecuredCluster, fresh_hosts, restart, run_in, write
 
+PASSWORD = "only-for-this-test"
 ROWS_COUNT = 1000
 ALL_ROWS = "SELECT count(*), md5(string_agg(id || item, ',' ORDER BY id)) FROM orders"
 # Patroni restarts PostgreSQL to demote it.
@@ -27,7 +28,7 @@ const {{ Etcd3 }} = require("/opt/clients/node_modules/etcd3");
 const [username, password] = process.env.ETCDCTL_USER.split(":");
 const client = new Etcd3({{
   hosts: process.env.ETCDCTL_ENDPOINTS.split(","),
-  credentials: {{ rootCertificate: require("fs").readFileSync("ca.pem") }},
+  credentials: {{ rootCertificate: require("fs").readFileSync("app/ca.pem") }},
   auth: {{ username, password }},
 }});
 (async () => {{
@@ -43,7 +44,7 @@ from patroni.dcs.etcd3 import Etcd3
 username, password = os.environ["ETCDCTL_USER"].split(":")
 hosts = os.environ["ETCDCTL_ENDPOINTS"].replace("https://", "")
 store = Etcd3(dict(
-    hosts=hosts, use_proxies=True, protocol="https", cacert="ca.pem", retry_timeout={WAIT_S},
+    hosts=hosts, use_proxies=True, protocol="https", cacert="app/ca.pem", retry_timeout={WAIT_S},
     username=username, password=password, namespace="/app/", scope="gateway", name="desk", patronictl=True,
 ))
 assert store.set_config_value("before")
@@ -65,27 +66,35 @@ def post(cluster: SecuredCluster, member: str, path: str, body: dict[str, str], 
     header = f"--header 'authorization: {token}'" if token else ""
     url = f"https://{member}:4600/v3/{path}"
     data = shlex.quote(json.dumps(body))
-    return json.loads(cluster.at_desk(f"curl -sS --http1.1 --cacert ca.pem {header} {url} -d {data}"))
+    return json.loads(cluster.at_desk(f"curl -sS --http1.1 --cacert app/ca.pem {header} {url} -d {data}"))
 
 
 def end_logins(cluster: SecuredCluster) -> None:
     """Sets the program's password again, and checks that this has ended a login on every member."""
-    password = cluster.at_desk("cat aspen.password.app").strip()
-    token = post(cluster, MEMBERS[0], "auth/authenticate", {"name": "app", "password": password})["token"]
+    token = post(cluster, MEMBERS[0], "auth/authenticate", {"name": "shop", "password": PASSWORD})["token"]
     key = {"key": "L2FwcC9h"}  # /app/a
     assert "header" in post(cluster, MEMBERS[0], "kv/range", key, token)
-    cluster.at_desk(cluster.login("root") + "aspen user passwd app --new-password-file aspen.password.app")
+    cluster.members[0].succeed(f"echo {PASSWORD} | aspen user passwd shop --new-password-file -")
     for member in MEMBERS:
         refusal = post(cluster, member, "kv/range", key, token)
         assert refusal.get("message") == "etcdserver: invalid auth token", refusal
 
 
+def enable_logins(member: Driver) -> None:
+    member.succeed("aspen role add shop", "aspen role grant-permission shop readwrite --prefix /app/")
+    for user in ("root", "shop"):
+        member.succeed(f"echo {PASSWORD} | aspen user add {user} --new-password-file -")
+        member.succeed(f"aspen user grant-role {user} {user}")
+    member.succeed("aspen auth enable")
+
+
 def check_logins(cluster: SecuredCluster) -> None:
     with subtest("three clients log in, and their logins end"):
+        enable_logins(cluster.members[0])
         write(cluster.desk, "/root/etcd3.js", ETCD3)
         write(cluster.desk, "/root/gateway.py", GATEWAY)
         for client, command in CLIENTS.items():
-            cluster.start_at_desk(client, cluster.login("app") + command)
+            cluster.start_at_desk(client, f"{cluster.login()}ETCDCTL_USER=shop:{PASSWORD} {command}")
             cluster.await_at_desk(client, f"test -e {client}-began")
         assert "/app/lock/" in cluster.members[0].succeed("aspen --json range --prefix /app/lock/")
         end_logins(cluster)
@@ -104,7 +113,7 @@ def check_logins(cluster: SecuredCluster) -> None:
 def check_tunnel(cluster: SecuredCluster) -> None:
     with subtest("a program that asks for the status before it logs in, as RabbitMQ does, needs a tunnel"):
         assert "version" not in post(cluster, MEMBERS[0], "maintenance/status", {})
-        cluster.at_desk(cluster.login("root") + "umask 077; aspen client add broker --prefix /broker/ >ticket")
+        cluster.at_desk("umask 077; ssh root@berlin aspen client add broker --prefix /broker/ >ticket")
         cluster.start_at_desk("tunnel", "exec aspen connect --ticket-file ticket --listen 127.0.0.1:2379")
         cluster.await_at_desk("tunnel", "etcdctl endpoint status")
         cluster.desk.succeed("systemctl stop tunnel")
@@ -114,10 +123,11 @@ def check(machines: dict[str, Driver]) -> None:
     cluster = SecuredCluster(machines)
     check_tunnel(cluster)
     with subtest("Patroni starts a primary and a synchronous standby"):
-        token = cluster.at_desk(cluster.login("root") + blocks("etcd.md", "Patroni", "sh")[0]).strip()
-        primary = Patroni(cluster.members[0], token)
+        run_in(cluster.members[0], "/root", blocks("etcd.md", "Patroni", "sh")[0])
+        ca, token = (cluster.members[0].succeed(f"cat /root/patroni/{file}") for file in ("ca.pem", "token"))
+        primary = Patroni(cluster.members[0], ca, token)
         primary.await_role("primary")
-        standby = Patroni(cluster.members[1], token)
+        standby = Patroni(cluster.members[1], ca, token)
         standby.await_role("sync")
         primary.sql("CREATE TABLE orders (id serial PRIMARY KEY, item text)")
         state = primary.sql(PRIMARY_STATE)

@@ -14,10 +14,12 @@ import traceback
 from dataclasses import dataclass
 from pathlib import Path
 
+import certificates
 import guest_check
 import jobs
 import procedures
 import programs
+import rotation
 import untidy
 from driver import Driver, run, subtest
 from guest import Guest
@@ -33,8 +35,8 @@ WANTED_BY = {"aspen-backup.timer": "timers.target", "aspen-ready.service": "aspe
 GUEST_CHECK = "guests"
 GUEST_SCENARIOS = (GUEST_CHECK, "cluster", "partition", "crash")
 UNTIDY = "untidy"
-# Scenarios that run the manual's own commands on hosts with TLS and logins.
-SECURED = {"jobs": jobs, "procedures": procedures, "programs": programs}
+# Scenarios that run the manual's own commands on the secured cluster.
+SECURED = {scenario.__name__: scenario for scenario in (jobs, procedures, rotation, certificates, programs)}
 CONTAINER_SCENARIOS = (*SCENARIOS, UNTIDY, *SECURED)
 HOSTS = SCENARIOS | {GUEST_CHECK: guest_check.hosts, UNTIDY: untidy.hosts}
 HOSTS |= {name: scenario.hosts for name, scenario in SECURED.items()}

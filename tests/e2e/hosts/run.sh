@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Runs the scenarios of nixos/tests on real systemd hosts: Debian under systemd-nspawn, each with an address of
 # its own on a bridge, the packaged units, and the binaries of this checkout.
-# Two more scenarios set up the manual's secured cluster with the manual's own commands: `procedures` then follows its
-# operating guides, and `programs` runs Patroni and other clients of etcd.
+# Further scenarios set up the manual's secured cluster and follow its guides, with the manual's own commands.
+# docs/testing.md lists them.
 #
 #   tests/e2e/hosts/run.sh                  all scenarios
 #   tests/e2e/hosts/run.sh SCENARIO...      only these
@@ -19,7 +19,7 @@
 # what is missing. The hosts' system is made once and kept in ~/.cache/aspen (ASPEN_HOSTS_CACHE). The hosts are in a
 # network namespace of their own, and all is removed at the end; the journals of a scenario that failed are kept.
 # ASPEN_BINARIES is a directory with aspen-node and aspen; without it they are built with the profile dev, or
-# release with --vm.
+# release with --vm. If ASPEN_EARLIER_BINARIES has those of 0.1.6, the scenario certificates begins and ends with them.
 # Exit code: 0 all passed, 1 one failed, 2 a scenario is unknown, 77 hosts cannot be run here.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
@@ -30,6 +30,7 @@ PACKAGES=systemd,systemd-sysv,dbus,iproute2,nftables,procps,curl,udev,libnss-myh
 # shellcheck disable=SC2016 # mmdebstrap passes the root as $1.
 DISABLE_SERVERS='rm -f "$1"/etc/systemd/system/multi-user.target.wants/patroni.service \
   "$1"/etc/systemd/system/multi-user.target.wants/postgresql.service \
+  "$1"/etc/systemd/system/multi-user.target.wants/ssh.service \
   "$1"/etc/systemd/system/multi-user.target.wants/prometheus.service'
 
 vm=
@@ -43,7 +44,7 @@ if [[ ${1:-} == --vm ]]; then
 else
   TOOLS+=(systemd-nspawn:systemd-container cc:gcc openssl:openssl)
   # The programs that use the secured cluster.
-  PACKAGES+=,openssl,etcd-client,nodejs,patroni,python3-etcd,postgresql,prometheus
+  PACKAGES+=,openssl,etcd-client,nodejs,patroni,python3-etcd,postgresql,prometheus,openssh-server
   NPM_PACKAGE=etcd3@1.1.2
 fi
 

@@ -1,8 +1,9 @@
 """The cluster of docs/operating/secured-cluster.md, set up on fresh hosts by the commands of that page.
 
-The host `desk` is the reader's own computer. The test only copies files between hosts, and fills in names.
+The host `desk` is the reader's own computer. It reaches the members by SSH. The test only fills in names.
 """
 
+import json
 import re
 import shlex
 from pathlib import Path
@@ -13,8 +14,11 @@ from manual import DOCS, blocks, fill_in
 from network import address
 
 RECIPE = "operating/secured-cluster.md"
+ACCESS = "access.md"
 MEMBERS = ("berlin", "paris", "rome")
+SPARE = "oslo"
 DESK = "desk"
+SSH_PORT = 22
 # The directory with the secrets, on the desk.
 SECRETS = "/root/secrets"
 # The limit of every wait, with much to spare for busy machines.
@@ -22,8 +26,10 @@ WAIT_S = 180
 PACKAGING = DOCS.parent / "scripts/packages"
 # By default, etcdctl waits only two seconds for its login.
 ETCDCTL_TIMEOUTS = f"export ETCDCTL_DIAL_TIMEOUT={WAIT_S}s ETCDCTL_COMMAND_TIMEOUT={WAIT_S}s\n"
+# The exit code of curl for a certificate that it cannot verify.
+CURL_UNTRUSTED = 60
 MEMORY_MIB = 512
-# With version 1 of control groups, a container cannot apply the recipe's MemoryMax=. A resource limit works everywhere.
+# With version 1 of control groups, a container cannot apply MemoryMax=. A resource limit works everywhere.
 DROP_IN = f"""\
 [Service]
 LimitDATA={MEMORY_MIB}M
@@ -41,11 +47,13 @@ class FreshHost(Host):
 def fresh_hosts(names: tuple[str, ...], more_ports: tuple[int, ...] = ()) -> dict[str, Host]:
     """Hosts that know each other's names, and open the ports of the recipe's table and these TCP ports."""
     ports = re.findall(r"^\| (UDP|TCP) (\d+) \|", (DOCS / RECIPE).read_text(), re.MULTILINE)
-    ports += [("TCP", port) for port in more_ports]
+    ports += [("TCP", port) for port in (SSH_PORT, *more_ports)]
     rules = "; ".join(f"{protocol.lower()} dport {port} accept" for protocol, port in ports)
     numbers = {name: number for number, name in enumerate(names, 1)}
     files: dict[str, str | bytes] = {
         "/etc/hosts": "127.0.0.1 localhost\n" + "".join(f"{address(1, numbers[name])} {name}\n" for name in names),
+        # The default key exchange takes much CPU time.
+        "/etc/ssh/ssh_config.d/test.conf": "StrictHostKeyChecking accept-new\nKexAlgorithms curve25519-sha256\n",
         "/etc/apt/apt.conf.d/answer": 'APT::Get::Assume-Yes "true";\n',
         "/etc/systemd/system/aspen.service.d/test.conf": DROP_IN,
     }
@@ -63,12 +71,6 @@ def write(host: Driver, path: str, text: str) -> None:
     run_in(host, str(Path(path).parent), f"printf %s {shlex.quote(text)} >{path}")
 
 
-def copy(source: Driver, path: str, target: Driver, directory: str) -> None:
-    """Does what `scp -r` would."""
-    archive = source.succeed(f"tar -C {Path(path).parent} -cz {Path(path).name} | base64")
-    run_in(target, directory, f"base64 -d <<<'{archive}' | tar -xz")
-
-
 def install_package(host: Driver, commands: str) -> None:
     """Runs commands that install a .deb, after building it with the real settings and maintainer scripts.
 
@@ -84,25 +86,39 @@ def install_package(host: Driver, commands: str) -> None:
     run_in(host, "/root", f"chmod +x package/DEBIAN/p*; dpkg-deb --build package {file}\n{commands}")
 
 
+def boot(machines: dict[str, Driver]) -> None:
+    """Starts the hosts, lets the desk log in to the others, and installs Aspen there."""
+    for machine in machines.values():
+        machine.power_on()
+    for machine in machines.values():
+        machine.start()
+    key = run_in(machines[DESK], "/root/.ssh", "ssh-keygen -q -t ed25519 -N '' -f id_ed25519; cat id_ed25519.pub")
+    for name, machine in machines.items():
+        if name != DESK:
+            write(machine, "/root/.ssh/authorized_keys", key)
+            machine.succeed("systemctl enable --now ssh")
+            install_package(machine, blocks("install.md", "Debian and Ubuntu", "sh")[0])
+
+
 class SecuredCluster:
     def __init__(self, machines: dict[str, Driver]):
         self.machines = machines
         self.desk = machines[DESK]
         self.names = list(MEMBERS)
-        for machine in machines.values():
-            machine.power_on()
-        for machine in machines.values():
-            machine.start()
-        with subtest("the recipe sets up three members"):
-            self.at_desk(blocks(RECIPE, "Make the secrets", "sh")[0])
-            self.set_up(self.members)
+        boot(machines)
+        self.create()
+
+    def create(self) -> None:
+        with subtest("the recipe sets up three members, and admits a program"):
+            self.at_desk(blocks(RECIPE, "Set up the members", "sh")[0])
+            self.set_up(self.names)
+            self.admit_program()
         with subtest("its checks pass on each member"):
-            on_member, probe = blocks(RECIPE, "Check the cluster", "sh")
+            [checks] = blocks(RECIPE, "Production checklist", "sh")
             for member in self.members:
                 member.wait_until_succeeds("aspen doctor", WAIT_S)
-                assert "aspen-" in run_in(member, "/root", on_member)
-                assert '"ready":true' in self.at_desk(fill_in(probe, "berlin", member.name))
-                assert int(member.succeed("systemctl show -P MemoryMax aspen")) == MEMORY_MIB << 20
+                printed = self.at_desk(fill_in(checks, "berlin", member.name))
+                assert ".backup" in printed and '"ready":true' in printed, printed
                 member.succeed(f"journalctl -u aspen | grep -F 'with {MEMORY_MIB}.0 MiB of memory'")
 
     @property
@@ -118,32 +134,44 @@ class SecuredCluster:
     def at_desk(self, commands: str) -> str:
         return run_in(self.desk, SECRETS, commands)
 
-    def fill_directories(self) -> None:
-        """Makes a directory with a new certificate for each member, on the desk."""
-        self.at_desk(self.with_names(blocks(RECIPE, "Make the secrets", "sh")[1]))
+    def set_up(self, names: list[str]) -> None:
+        """Follows the recipe for these machines, with the secret and the settings that the desk has."""
+        for step in blocks(RECIPE, "Set up the members", "sh")[1:]:
+            self.at_desk(fill_in(step, " ".join(MEMBERS), " ".join(names)))
 
-    def run_in_copy(self, machine: Driver, commands: str) -> None:
-        """Copies the machine's directory to it, runs the commands there, and deletes the copy."""
-        copy(self.desk, f"{SECRETS}/{machine.name}", machine, "/root")
-        run_in(machine, f"/root/{machine.name}", commands)
-        machine.succeed(f"rm -r /root/{machine.name}")
+    def admit_program(self) -> None:
+        self.at_desk(blocks(RECIPE, "Admit a program", "sh")[0])
 
-    def set_up(self, machines: list[Driver]) -> None:
-        """Follows the recipe with the secrets and the CA that the desk has."""
-        self.fill_directories()
-        start, finish = blocks(RECIPE, "Start under systemd", "sh")
-        for machine in machines:
-            self.run_in_copy(machine, blocks(RECIPE, "Install the secrets", "sh")[0])
-            install_package(machine, blocks("install.md", "Debian and Ubuntu", "sh")[0])
-            run_in(machine, "/root", fill_in(self.with_names(start), "host=berlin", f"host={machine.name}"))
-        for machine in machines:
-            run_in(machine, "/root", finish)
+    def replace_last(self) -> None:
+        """Puts the spare machine in the place of the last member."""
+        self.names[-1] = SPARE
+        edit = blocks("operating/membership.md", "Edit the list", "sh")[0]
+        for member in self.members[:-1]:
+            run_in(member, "/root", edit)
+        self.at_desk(fill_in(edit.splitlines()[0], "/etc/aspen/", ""))
+        self.set_up([SPARE])
+        self.await_members()
 
-    def login(self, user: str) -> str:
-        """The recipe's variables for the operator `root` or the program `app`."""
-        block = dict(zip(("root", "app"), blocks(RECIPE, "Log in", "sh"), strict=True))[user]
-        exports = "".join(re.findall(r"^export .*\n", self.with_names(block), re.MULTILINE))
-        return exports + ETCDCTL_TIMEOUTS
+    def await_members(self) -> None:
+        """Waits until the members are exactly the cluster's machines, and all vote."""
+        for member in self.members:
+            member.wait_until_succeeds("aspen doctor", WAIT_S)
+        first, command = self.members[0], "aspen --json member list"
+        first.wait_until_succeeds(f"test $({command} | grep -o node_id | wc -l) = {len(MEMBERS)}", WAIT_S)
+        listed = json.loads(first.succeed(command))
+        assert sorted(entry["name"] for entry in listed if entry["role"] != "learner") == sorted(self.names), listed
+
+    def login(self) -> str:
+        """The variables with which etcdctl and `aspen` on the desk act as the program `app`."""
+        block = self.with_names(blocks(RECIPE, "Admit a program", "sh")[1])
+        for_etcdctl = "".join(re.findall(r"^export .*\n", block, re.MULTILINE))
+        for_aspen = "export ASPEN_ADDR=$ETCDCTL_ENDPOINTS ASPEN_CA_CERT=$ETCDCTL_CACERT ASPEN_TOKEN_FILE=app/token\n"
+        return for_etcdctl + for_aspen + ETCDCTL_TIMEOUTS
+
+    def status_with(self, name: str, ca_file: str, token: str) -> str:
+        """The HTTP status with which a member answers a token from the desk, or 000 if its certificate is refused."""
+        curl = f"curl -s --http1.1 -o /dev/null -w '%{{http_code}}' --cacert {ca_file} --oauth2-bearer {token.strip()}"
+        return self.at_desk(f"{curl} https://{name}:4600/metrics || test $? = {CURL_UNTRUSTED}")
 
     def start_at_desk(self, unit: str, commands: str) -> None:
         """Runs commands in the background, as a unit that keeps its result."""
@@ -174,3 +202,14 @@ def restart(member: Driver) -> None:
     before = invocation(member)
     run_in(member, "/root", blocks("operating/membership.md", "Restart the nodes", "sh")[0])
     assert invocation(member) != before, f"the old node still runs on {member.name}"
+
+
+def content(member: Driver) -> str:
+    """All keys with their values."""
+    return member.succeed("aspen export --prefix ''")
+
+
+def await_chain(member: Driver, value: str, directory: str = "/var/lib/aspen-backup/") -> None:
+    """Writes a value, and waits until the continuous backup has it."""
+    member.succeed(f"aspen put /app/chained {value}")
+    member.wait_until_succeeds(f"test $(aspen get /app/chained --backup {directory}) = {value}", WAIT_S)

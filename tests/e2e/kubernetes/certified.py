@@ -1,27 +1,26 @@
-"""Three nodes that require client certificates and have authentication on, as docs/kubernetes.md sets them up.
+"""Three nodes with `auto_tls` that require client certificates, as docs/kubernetes.md sets them up.
 
-The certificates and the API server's user come from the manual. The nodes share one host, and have a port each.
+The secret, the certificates and the settings come from the manual. The nodes share one host, and have a port each.
 """
 
+import re
 import ssl
 from pathlib import Path
 
 from host import Host
 from manual import blocks, fill_in
-from stores import Aspen
+from stores import DISK_RESERVE_BYTES, Store, threads_flag
 
 RECIPE = "operating/secured-cluster.md"
 # kubeadm takes the working directory for its root.
 CERTIFICATES = Path("etc/aspen-tls")
 MACHINES = {1: "berlin", 2: "paris", 3: "rome"}
-SETTINGS = f"""\
-client_ca = "{CERTIFICATES}/ca.pem"
-auth_enabled = true
-users.root = {{}}
-"""
+CLIENTS = ("access.md", "Require client certificates")
 
 
-class CertifiedAspen(Aspen):
+class CertifiedAspen(Store):
+    name = "aspen"
+    mixes_threads = True
     scheme = "https"
     api_server_flags = (
         f"--etcd-cafile {CERTIFICATES}/ca.pem"
@@ -29,17 +28,29 @@ class CertifiedAspen(Aspen):
     )
 
     def __init__(self, host: Host):
+        super().__init__(host, len(MACHINES))
         CERTIFICATES.mkdir(parents=True)
-        for_clients = fill_in(blocks(RECIPE, "Require client certificates", "sh")[0], "root app", "root kubernetes")
-        host.run(f"env --chdir {CERTIFICATES} bash -e", "".join(blocks(RECIPE, "Make the secrets", "sh")) + for_clients)
+        host.run("bash -e", blocks(RECIPE, "Set up the members", "sh")[0])
+        host.run(f"env --chdir {CERTIFICATES} bash -e", blocks(*CLIENTS, "sh")[0])
+        (CERTIFICATES / "ca.pem").write_text(host.run("aspen ca --cluster-secret-file cluster-secret") + "\n")
         self.tls = ssl.create_default_context(cafile=CERTIFICATES / "ca.pem")
         self.tls.load_cert_chain(CERTIFICATES / "root.pem")
-        super().__init__(host, settings=SETTINGS + blocks("kubernetes.md", "kubeadm", "toml")[0])
+        self._adapt_settings(Path("aspen.toml"))
+        self.start(self.members)
+
+    def _adapt_settings(self, file: Path) -> None:
+        settings = file.read_text() + fill_in(blocks(*CLIENTS, "toml")[0], f"/{CERTIFICATES}", str(CERTIFICATES))
+        for member, machine in MACHINES.items():
+            settings = fill_in(settings, machine, self.address(member))
+        # The members cannot share these sockets.
+        settings = re.sub(r"(metrics_addr|unix_socket) = .*\n", "", settings)
+        file.write_text(f"{settings}storage_options.disk_reserve_bytes = {DISK_RESERVE_BYTES}\n")
 
     def command(self, member: int) -> str:
-        files = CERTIFICATES / MACHINES[member]
-        tls = f"--tls-cert {files}/node.pem --tls-key {files}/node-key.pem"
-        return f"{super().command(member)} {tls} --http-token-file {files}/aspen.http-token"
+        address = self.address(member)
+        threads = threads_flag(member) if self.mixes_threads else ""
+        files = f"--config aspen.toml --cluster-secret-file cluster-secret --data-dir aspen{member}"
+        return f"aspen-node {files} --http-addr {address} --iroh-addr {address} {threads}"
 
     def aspen(self, command: str) -> str:
         """Runs `aspen` as the user root."""

@@ -1,0 +1,132 @@
+"""The scenario `certificates`: moves a cluster of 0.1.6's recipe to `auto_tls`, and back to certificate files.
+
+If ASPEN_EARLIER_BINARIES is a directory with the binaries of 0.1.6, the cluster runs those before and afterwards.
+"""
+
+import os
+import shutil
+from pathlib import Path
+
+from driver import Driver, subtest
+from machines import Host
+from manual import blocks, fill_in
+from secured import (
+    ACCESS,
+    DESK,
+    MEMBERS,
+    SECRETS,
+    WAIT_S,
+    SecuredCluster,
+    await_chain,
+    fresh_hosts,
+    invocation,
+    restart,
+    run_in,
+    write,
+)
+from writers import writing
+
+EARLIER_RECIPE = str(Path(__file__).with_name("recipe-0.1.6.md"))
+EARLIER_BINARIES = os.environ.get("ASPEN_EARLIER_BINARIES")
+OWN_CA = "Your own CA or ACME"
+
+
+def hosts() -> dict[str, Host]:
+    return fresh_hosts((*MEMBERS, DESK))
+
+
+def install_binaries(member: Driver, directory: Path) -> None:
+    for name in ("aspen", "aspen-node"):
+        target = member.root / "usr/bin" / name
+        target.unlink()
+        shutil.copy2(directory / name, target)
+
+
+class EarlierCluster(SecuredCluster):
+    """A cluster with its own CA, a token file and declared users. The program's file `token` holds its password."""
+
+    def create(self) -> None:
+        with subtest("the recipe of 0.1.6 sets up three members"):
+            secrets, directories, install, start, finish = blocks(EARLIER_RECIPE, "The recipe of 0.1.6", "sh")
+            self.at_desk(secrets + directories)
+            for member in self.members:
+                if EARLIER_BINARIES:
+                    install_binaries(member, Path(EARLIER_BINARIES))
+                self.at_desk(f"scp -r {member.name} root@{member.name}:")
+                run_in(member, f"/root/{member.name}", install + fill_in(start, "host=berlin", f"host={member.name}"))
+            for member in self.members:
+                run_in(member, "/root", finish)
+            self.at_desk("mkdir app; cp ca.pem app/; cp aspen.password.app app/token")
+
+    def login(self) -> str:
+        return fill_in(super().login(), "ASPEN_TOKEN_FILE", "ASPEN_USER=app ASPEN_PASSWORD_FILE")
+
+
+def change_release(cluster: SecuredCluster, name: str, binaries: Path) -> None:
+    with subtest(f"the {name} fails no write"), writing(cluster, name):
+        for member in cluster.members:
+            install_binaries(member, binaries)
+            restart(member)
+            member.succeed("systemctl try-restart aspen-backup-follow", "systemctl start aspen-backup")
+            assert ("0.1.6" in member.succeed("aspen-node --version")) == (name == "downgrade")
+
+
+def switch_ca(cluster: SecuredCluster, name: str, ca_file: str, commands: str) -> None:
+    """Has the program trust both CAs while each member runs the commands, and afterwards only the new one."""
+    token = cluster.members[0].succeed("aspen token")
+    cluster.at_desk(f"cp app/ca.pem previous-ca.pem; cat {ca_file} >>app/ca.pem")
+    with writing(cluster, name):
+        for member in cluster.members:
+            run_in(member, "/root", commands.replace("host=berlin", f"host={member.name}"))
+    cluster.at_desk(f"cp {ca_file} app/ca.pem")
+    cluster.await_members()
+    for member in cluster.members:
+        assert cluster.status_with(member.name, ca_file, token) == "200"
+        assert cluster.status_with(member.name, "previous-ca.pem", token) == "000"
+        member.succeed("systemctl start aspen-backup")
+    await_chain(cluster.members[0], name)
+
+
+def use_auto_tls(cluster: SecuredCluster) -> None:
+    with subtest("the move to auto_tls fails no write, and keeps the token and the backups"):
+        print_ca, switch = blocks(ACCESS, "Move to auto_tls", "sh")
+        write(cluster.desk, f"{SECRETS}/derived-ca.pem", cluster.members[0].succeed(print_ca))
+        switch_ca(cluster, "auto", "derived-ca.pem", switch)
+
+
+def issue_certificates(cluster: SecuredCluster) -> None:
+    issue, install, _ = blocks(ACCESS, OWN_CA, "sh")
+    cluster.at_desk(cluster.with_names(issue))
+    for member in cluster.members:
+        run_in(member, "/root", install)
+
+
+def use_own_ca(cluster: SecuredCluster) -> None:
+    with subtest("the move to an own CA fails no write, and keeps the token and the backups"):
+        issue_certificates(cluster)
+        switch_ca(cluster, "own", "own-ca.pem", blocks(ACCESS, OWN_CA, "sh")[2])
+        for secret in ("/etc/aspen-tls/node-key.pem", "/etc/credstore/aspen.http-token"):
+            cluster.members[0].fail(f"runuser -u nobody -- cat {secret}")
+    with subtest("the members serve renewed certificates without a restart"), writing(cluster, "renew"):
+        before = [invocation(member) for member in cluster.members]
+        issue_certificates(cluster)
+        for member in cluster.members:
+            served = f"openssl s_client -connect {member.name}:4600 </dev/null | openssl x509"
+            member.wait_until_succeeds(f"{served} | cmp - /root/fullchain.pem", WAIT_S)
+            member.succeed("systemctl start aspen-backup")
+        assert [invocation(member) for member in cluster.members] == before
+        await_chain(cluster.members[0], "renewed")
+
+
+def check(machines: dict[str, Driver]) -> None:
+    cluster = EarlierCluster(machines)
+    cluster.members[0].succeed("systemctl start aspen-backup-follow")
+    if EARLIER_BINARIES:
+        change_release(cluster, "upgrade", cluster.desk.root / "usr/bin")
+    use_auto_tls(cluster)
+    with subtest("the move back to the old certificates fails no write"):
+        switch_ca(cluster, "back", "ca.pem", blocks(ACCESS, OWN_CA, "sh")[2])
+    if EARLIER_BINARIES:
+        change_release(cluster, "downgrade", Path(EARLIER_BINARIES))
+    else:
+        print("  skip  the upgrade and the downgrade: ASPEN_EARLIER_BINARIES is not set", flush=True)

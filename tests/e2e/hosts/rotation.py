@@ -1,0 +1,114 @@
+"""The scenario `rotation`: changes the secrets of the secured cluster, by the manual's own commands."""
+
+from certificates import use_own_ca
+from driver import Driver, subtest
+from machines import Host
+from manual import blocks
+from secured import DESK, MEMBERS, RECIPE, SPARE, WAIT_S, SecuredCluster, await_chain, fresh_hosts, restart, write
+from writers import await_more, retrying, writing
+
+CREDENTIALS = """\
+[Service]
+LoadCredential=aspen.password.ann
+LoadCredential=aspen.password.bob:/root/bob
+LoadCredentialEncrypted=aspen.password.eve:/root/eve
+"""
+RANDOM = "head -c 32 /dev/urandom | base64"
+ENCRYPT = f"{RANDOM} | systemd-creds encrypt --with-key=host --name=aspen.password.eve - /root/eve"
+
+
+def hosts() -> dict[str, Host]:
+    return fresh_hosts((*MEMBERS, SPARE, DESK))
+
+
+def check_reloads(member: Driver) -> None:
+    """The host's systemd is older than 260, and so passes credentials only at a start."""
+    write(member, "/etc/systemd/system/aspen.service.d/credentials.conf", CREDENTIALS)
+    in_store = "umask 077; cd /etc/credstore; "
+    member.succeed(f"{in_store}{RANDOM} | tee aspen.password.ann >/root/bob", ENCRYPT, "systemctl daemon-reload")
+    restart(member)
+    member.succeed("tar -cPf /root/secrets.tar /etc/credstore /root/bob /root/eve")
+    for source, change in (
+        ("aspen.cluster-secret", f"{RANDOM} >>aspen.cluster-secret"),
+        ("aspen.http-token", f"{RANDOM} >aspen.http-token"),
+        ("aspen.password.ann", f"{RANDOM} >aspen.password.ann"),
+        ("aspen.cluster-secret", "rm aspen.cluster-secret"),
+        ("/root/bob", f"{RANDOM} >/root/bob"),
+        ("/root/eve", ENCRYPT),
+    ):
+        since = member.succeed("date +@%s.%6N").strip()
+        member.succeed(in_store + change)
+        member.fail("systemctl reload aspen")
+        advice = f"{source} has changed.*systemctl restart aspen"
+        member.wait_until_succeeds(f"journalctl -u aspen --since {since} | grep '{advice}'", WAIT_S)
+        member.succeed("rm -r /etc/credstore", "tar -xPf /root/secrets.tar", "systemctl reload aspen")
+    member.succeed(f"{RANDOM} >/root/bob")
+    restart(member)
+    member.succeed("systemctl reload aspen")
+
+
+def note_secrets(cluster: SecuredCluster) -> str:
+    """Keeps the program's files in the directory `old`, and returns the node's token."""
+    cluster.at_desk("rm -rf old; cp -r app old")
+    return cluster.members[0].succeed("aspen token")
+
+
+def assert_replaced(cluster: SecuredCluster, members: list[Driver], old_token: str) -> None:
+    token = members[0].succeed("aspen token")
+    assert cluster.at_desk("aspen ca --cluster-secret-file cluster-secret") == cluster.at_desk("cat app/ca.pem")
+    for member in members:
+        assert cluster.status_with(member.name, "app/ca.pem", token) == "200"
+        assert cluster.status_with(member.name, "app/ca.pem", old_token) == "401"
+        assert cluster.status_with(member.name, "old/ca.pem", token) == "000"
+        member.succeed("systemctl start aspen-backup")
+
+
+def change_secret(cluster: SecuredCluster) -> None:
+    prepare, add, swap, drop = blocks(RECIPE, "Change the secret", "sh")
+    make, _, define = prepare.partition("\n")
+    old_token = note_secrets(cluster)
+    cluster.at_desk(make)
+    with subtest("adding a second secret fails no write"), writing(cluster, "add"):
+        cluster.at_desk(define + add)
+        cluster.await_members()
+    cluster.at_desk("cp ca.pem app/")
+    with subtest("nor does putting it first, or dropping the old one"), writing(cluster, "swap"):
+        for step in (swap, drop):
+            cluster.at_desk(define + step)
+            cluster.await_members()
+    cluster.at_desk("cp ca.pem app/")
+    with subtest("the old token and CA are useless, and the backups go on"):
+        assert_replaced(cluster, cluster.members, old_token)
+        await_chain(cluster.members[0], "changed")
+
+
+def survive_theft(cluster: SecuredCluster) -> None:
+    replace, revoke = blocks(RECIPE, "After a theft", "sh")
+    *kept, stolen = cluster.members
+    old_token = note_secrets(cluster)
+    with subtest("the steps after a theft lose no write, while the stolen machine runs"), retrying(cluster, "theft"):
+        await_more(cluster, "theft", "written")
+        cluster.at_desk(blocks(RECIPE, "Change the secret", "sh")[0] + replace)
+        cluster.at_desk(revoke)
+        cluster.admit_program()
+    with subtest("its secrets are useless, and it cannot join again with a new key"):
+        assert_replaced(cluster, kept, old_token)
+        assert cluster.status_with(kept[0].name, "app/ca.pem", "$(cat old/token)") == "401"
+        assert cluster.status_with(stolen.name, "app/ca.pem", old_token) == "000"
+        stolen.succeed("systemctl stop aspen", "rm -r /var/lib/private/aspen/*", "systemctl start aspen")
+        stolen.wait_until_succeeds("systemctl show -P StatusText aspen | grep secret", WAIT_S)
+        assert stolen.name not in kept[0].succeed("aspen member list")
+    with subtest("a new machine takes its place"), writing(cluster, "replace"):
+        cluster.replace_last()
+        await_chain(kept[0], "replaced")
+    stolen.crash()
+
+
+def check(machines: dict[str, Driver]) -> None:
+    cluster = SecuredCluster(machines)
+    cluster.members[0].succeed("systemctl start aspen-backup-follow")
+    with subtest("a reload fails exactly while a credential differs from its file, and says to restart"):
+        check_reloads(cluster.members[1])
+    change_secret(cluster)
+    survive_theft(cluster)
+    use_own_ca(cluster)
