@@ -10,6 +10,7 @@ const RELEASES: &[(&str, &str)] = &[
     ("0.1.3", "d3cc058"),
     ("0.1.4", "cd91eba"),
     ("0.1.5", "5da5aa8"),
+    ("0.1.6", "26c09ae"),
 ];
 
 /// The commit of a release.
