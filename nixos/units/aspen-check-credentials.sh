@@ -1,9 +1,10 @@
 #!/bin/bash
 # Usage: aspen-check-credentials UNIT
 #
-# Before version 260, systemd copies a unit's credentials only at its start, so a reload leaves the old secrets valid.
-# This last step of a reload fails if a credential differs from its file. It runs as root, outside the sandbox, and
-# writes nothing. It cannot check a credential that comes from a socket, a directory, or a path with a specifier.
+# Before version 260, a reload may leave old secrets valid: systemd 257 copies a unit's credentials only at its start,
+# and systemd 252 copies them again, but keeps deleted ones. This last step of a reload fails if a credential differs
+# from its file. It runs as root, outside the sandbox, and writes nothing. It cannot check a credential that comes from
+# a socket, a directory, or a path with a specifier.
 set -euo pipefail
 shopt -s nullglob
 
@@ -89,8 +90,8 @@ read_unit
 code=0
 for name in "${!sources[@]}"; do
   if ! is_current "$name"; then
-    echo "<3>The credential ${sources[$name]} has changed, but systemd $version passes credentials only at a start," \
-      "so the node still uses its old secrets. Run 'systemctl restart $unit', on one member at a time." >&2
+    echo "<3>The credential ${sources[$name]} has changed, but systemd $version applies that only at a start," \
+      "so the node still uses the old secret. Run 'systemctl restart $unit', on one member at a time." >&2
     code=1
   fi
 done

@@ -21,30 +21,45 @@ def hosts() -> dict[str, Host]:
     return fresh_hosts((*MEMBERS, SPARE, DESK))
 
 
-def check_reloads(member: Driver) -> None:
-    """The host's systemd is older than 260, and so passes credentials only at a start."""
-    write(member, "/etc/systemd/system/aspen.service.d/credentials.conf", CREDENTIALS)
+def reloads(member: Driver, source: str) -> bool:
+    """Whether a reload succeeds. If it fails, the journal must name the changed file and the way out."""
+    since = member.succeed("date +@%s.%6N").strip()
+    if member.execute("systemctl reload aspen")[0] == 0:
+        return True
+    advice = f"{source} has changed.*systemctl restart aspen"
+    member.wait_until_succeeds(f"journalctl -u aspen --since {since} | grep '{advice}'", WAIT_S)
+    return False
+
+
+def check_reloads(cluster: SecuredCluster) -> None:
+    member = cluster.members[1]
     in_store = "umask 077; cd /etc/credstore; "
-    member.succeed(f"{in_store}{RANDOM} | tee aspen.password.ann >/root/bob", ENCRYPT, "systemctl daemon-reload")
-    restart(member)
-    member.succeed("tar -cPf /root/secrets.tar /etc/credstore /root/bob /root/eve")
-    for source, change in (
-        ("aspen.cluster-secret", f"{RANDOM} >>aspen.cluster-secret"),
-        ("aspen.http-token", f"{RANDOM} >aspen.http-token"),
-        ("aspen.password.ann", f"{RANDOM} >aspen.password.ann"),
-        ("aspen.cluster-secret", "rm aspen.cluster-secret"),
-        ("/root/bob", f"{RANDOM} >/root/bob"),
-        ("/root/eve", ENCRYPT),
-    ):
-        since = member.succeed("date +@%s.%6N").strip()
-        member.succeed(in_store + change)
-        member.fail("systemctl reload aspen")
-        advice = f"{source} has changed.*systemctl restart aspen"
-        member.wait_until_succeeds(f"journalctl -u aspen --since {since} | grep '{advice}'", WAIT_S)
-        member.succeed("rm -r /etc/credstore", "tar -xPf /root/secrets.tar", "systemctl reload aspen")
-    member.succeed(f"{RANDOM} >/root/bob")
-    restart(member)
-    member.succeed("systemctl reload aspen")
+    with subtest("the check of a reload names each kind of changed credential, and no other"):
+        write(member, "/etc/systemd/system/aspen.service.d/credentials.conf", CREDENTIALS)
+        member.succeed(f"{in_store}{RANDOM} | tee aspen.password.ann >/root/bob", ENCRYPT, "systemctl daemon-reload")
+        restart(member)
+        member.succeed("tar -cPf /root/secrets.tar /etc/credstore /root/bob /root/eve")
+        take_back = "rm -r /etc/credstore; tar -xPf /root/secrets.tar"
+        for source in ("aspen.cluster-secret", "aspen.http-token", "aspen.password.ann", "/root/bob", "/root/eve"):
+            member.succeed(ENCRYPT if source == "/root/eve" else f"{in_store}{RANDOM} >{source}")
+            # Debian 12's systemd would apply these changes in a reload, so the check runs by itself.
+            [line] = member.fail("/usr/libexec/aspen-check-credentials aspen.service 2>&1").splitlines()
+            assert f"{source} has changed" in line, line
+            member.succeed(take_back, "systemctl reload aspen")
+    with subtest("a reload after a new secret, or a new or deleted token, takes effect or says to restart"):
+        member.succeed(f"umask 077; {RANDOM} >/root/new")
+        derived = member.succeed("aspen token --cluster-secret-file /root/new")
+        token = member.succeed("cat /root/new")
+        for source, change, credential, status in (
+            ("aspen.cluster-secret", "cat /root/new >>", derived, "200"),
+            ("aspen.cluster-secret", "sed -i 2d", derived, "401"),
+            ("aspen.http-token", "cp /root/new", token, "200"),
+            ("aspen.http-token", "rm", token, "401"),
+        ):
+            member.succeed(f"{in_store}{change} {source}")
+            if not reloads(member, source):
+                restart(member)
+            assert cluster.status_with(member.name, "app/ca.pem", credential) == status, f"after {change} {source}"
 
 
 def note_secrets(cluster: SecuredCluster) -> str:
@@ -107,8 +122,7 @@ def survive_theft(cluster: SecuredCluster) -> None:
 def check(machines: dict[str, Driver]) -> None:
     cluster = SecuredCluster(machines)
     cluster.members[0].succeed("systemctl start aspen-backup-follow")
-    with subtest("a reload fails exactly while a credential differs from its file, and says to restart"):
-        check_reloads(cluster.members[1])
+    check_reloads(cluster)
     change_secret(cluster)
     survive_theft(cluster)
     use_own_ca(cluster)
