@@ -107,7 +107,7 @@ class Machine:
 
     def use_temporary_addresses(self) -> None:
         """Turns on IPv6's privacy extensions. These settings belong to the machine's network namespace."""
-        for name, value in {"use_tempaddr": "2", "accept_dad": "0"}.items():
+        for name, value in {"use_tempaddr": "2", "accept_dad": "0", "regen_max_retry": "10000"}.items():
             self.host.run(f"tee /proc/sys/net/ipv6/conf/eth0/{name}", value)
 
     def renew_temporary_address(self) -> str:
