@@ -9,7 +9,7 @@
 //!
 //! # Invariants
 //! The spans of a census do not overlap. At most `CENSUSES_MAX_COUNT` censuses are kept, each with one span for about
-//! `SPAN_ROWS` keys.
+//! `SPAN_ROWS` keys. A derived census keeps a nearly empty span only until the span's last change is compacted.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -32,6 +32,10 @@ const SPAN_ROWS: usize = if cfg!(test) { 4 } else { 1_024 };
 /// The most keys in a span, a key range whose count is cached. If later writes grow a span beyond this, it is dropped from the
 /// cache. The next count then scans those keys again and caches them as smaller spans.
 const SPAN_MAX_KEYS: u64 = 4 * SPAN_ROWS as u64;
+
+/// A span with fewer keys than this is dropped from the cache once its last change is compacted. Otherwise a queue,
+/// whose keys never return, would leave ever more spans behind. Until then, the span saves scanning the deleted keys.
+const SPAN_MIN_KEYS: u64 = SPAN_ROWS as u64 / 2;
 
 /// The most revisions whose key counts are cached. Large range reads that run at the same time need one each.
 const CENSUSES_MAX_COUNT: usize = 32;
@@ -64,6 +68,8 @@ struct Span {
     /// The first key after the span.
     end: Bytes,
     keys: u64,
+    /// The revision at which the span was counted, or at which its count last followed a change.
+    updated: Revision,
 }
 
 /// The state of counting a range's keys, which can take several steps.
@@ -114,7 +120,8 @@ impl Count {
             }
             if let Some(census) = &self.census {
                 let end = self.scan.rest().key.clone();
-                lock_anyway(&census.spans).add(&start, Span { end, keys }, pause == Pause::OutOfRows);
+                let span = Span { end, keys, updated: census.before };
+                lock_anyway(&census.spans).add(&start, span, pause == Pause::OutOfRows);
             }
         }
         Ok(false)
@@ -190,14 +197,22 @@ impl Spans {
                 // When moving to an earlier revision, the changes are undone oldest first, not newest first. A count may thus be
                 // negative in between, so the addition wraps.
                 span.keys = span.keys.wrapping_add_signed(if from < to { added } else { -added });
+                span.updated = from.max(to);
             }
         }
-        self.0.retain(|_, span| span.keys <= SPAN_MAX_KEYS);
+        let is_obsolete = |span: &Span| span.keys < SPAN_MIN_KEYS && span.updated <= source.compacted;
+        self.0.retain(|_, span| span.keys <= SPAN_MAX_KEYS && !is_obsolete(span));
         Ok(true)
     }
 }
 
 impl Censuses {
+    /// The number of spans in the most recently used census.
+    #[cfg(test)]
+    pub(super) fn span_count(&self) -> usize {
+        lock_anyway(&self.0).front().map_or(0, |census| lock_anyway(&census.spans).0.len())
+    }
+
     /// Returns the cached key counts for the revision at which `scan` reads. If that revision is not cached yet, it is added,
     /// with counts derived from another revision's or with no counts.
     fn of(&self, source: &Source<'_>, scan: &Scan) -> Result<Census, StateError> {

@@ -74,6 +74,28 @@ fn page_costs_about_the_same_wherever_it_begins_and_at_later_revisions() {
 }
 
 #[test]
+fn cached_counts_of_a_queue_do_not_grow_with_the_keys_that_have_passed() {
+    const LENGTH: usize = 100;
+    const STEP: usize = 10;
+    let (mut tables, censuses) = (filled(LENGTH), Censuses::default());
+    for first in (0..2_000).step_by(STEP) {
+        for number in first + LENGTH..first + LENGTH + STEP {
+            apply(&mut tables, &Request::put(name(number), "v")).unwrap();
+        }
+        let revision = apply(&mut tables, &Request::delete(span(first, first + STEP))).unwrap().revision;
+        apply(&mut tables, &Request::compact((revision - 30).into())).unwrap();
+        for _ in 0..STEP {
+            apply(&mut tables, &Request::new(aspen_model::HistoryPurge {})).unwrap();
+        }
+        let request = RangeRequest { count_only: true, ..span(0, 9_999).into() };
+        let (_, listing, rows) = list(&tables, &censuses, request, 1_000);
+        assert_eq!(listing.count(), i64::try_from(LENGTH).unwrap());
+        assert!(first == 0 || rows < LENGTH, "the cache is not used: {rows} rows after {first} keys");
+        assert!(censuses.span_count() < LENGTH, "{} spans after {first} keys", censuses.span_count());
+    }
+}
+
+#[test]
 fn key_with_a_long_history_is_read_in_short_steps() {
     let mut tables = filled(3);
     for _ in 0..500 {
