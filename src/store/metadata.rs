@@ -7,6 +7,7 @@
 //! # Invariants
 //!
 //! - Each change is on disk before its call returns. Calls block for one small transaction.
+//! - A change that has failed may or may not be on disk. It can be repeated, and does not block later changes.
 //! - At most `PEERS_MAX_COUNT` peers are kept.
 //! - The format version of the whole directory is stored here. A newer format is refused.
 
@@ -121,7 +122,10 @@ pub struct Metadata(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     path: PathBuf,
-    database: Database,
+    /// The disk on which the file is opened again after a failed change. It is `None` if the metadata is read-only.
+    disk: Option<Arc<dyn Disk>>,
+    /// The open file. A failed change closes it, because redb refuses all further access after one I/O error.
+    database: Mutex<Option<Database>>,
     format: u32,
     node_id: NodeId,
     public_key: PublicKey,
@@ -283,8 +287,11 @@ impl Metadata {
 
     /// Reads the metadata from an open database without checking its node ID or public key.
     pub(super) fn inspect(path: &Path, database: Database) -> Result<Self, MetadataError> {
-        let stored =
-            Stored { table: guarded(path, || Ok(database.begin_read()?.open_table(METADATA)?))?, path };
+        Self::load(None, path, database)
+    }
+
+    fn load(disk: Option<Arc<dyn Disk>>, path: &Path, database: Database) -> Result<Self, MetadataError> {
+        let stored = Stored::of(path, &database)?;
         // The format is checked first, because a newer format may encode the other values differently.
         let found = stored.required(FORMAT_KEY)?;
         if found > FORMAT {
@@ -314,7 +321,8 @@ impl Metadata {
         let changing = Mutex::new(changing);
         Ok(Self(Arc::new(Inner {
             path: path.to_owned(),
-            database,
+            disk,
+            database: Mutex::new(Some(database)),
             format: found,
             node_id,
             public_key,
@@ -568,14 +576,29 @@ impl Metadata {
         &self,
         change: impl FnOnce(&mut Table<'_, &'static str, &'static [u8]>) -> Result<(), redb::Error>,
     ) -> Result<(), MetadataError> {
+        let mut open = self.0.database.lock().unwrap_or_else(PoisonError::into_inner);
+        let database = open.take().map_or_else(|| self.reopen(), Ok)?;
         guarded(&self.0.path, || {
-            let mut transaction = self.0.database.begin_write()?;
+            let mut transaction = database.begin_write()?;
             transaction.set_durability(Durability::Immediate)?;
             transaction.set_two_phase_commit(true);
             change(&mut transaction.open_table(METADATA)?)?;
             Ok(transaction.commit()?)
         })?;
+        *open = Some(database);
         Ok(())
+    }
+
+    /// Opens the file again after a failed change. Refuses the metadata of another data directory at the same path.
+    fn reopen(&self) -> Result<Database, MetadataError> {
+        let Inner { disk, path, incarnation, .. } = &*self.0;
+        let disk = disk.as_deref().expect("read-only metadata is never changed");
+        let database = db::open(disk, path, METADATA_CACHE_BYTES)?;
+        if Stored::of(path, &database)?.required::<u64>(INCARNATION)? != *incarnation {
+            let source = std::io::Error::other("the file was replaced while the node was running");
+            return Err(OpenDatabaseError::Io { path: path.clone(), source }.into());
+        }
+        Ok(database)
     }
 
     fn lock_writing(&self) -> MutexGuard<'_, ()> {
@@ -605,7 +628,7 @@ fn open_file(
     let database = db::open_or_create(disk, &path, METADATA_CACHE_BYTES, |transaction| {
         identity.map_or(Ok(()), |(node_id, public_key)| initialize(transaction, node_id, public_key))
     })?;
-    Metadata::inspect(&path, database)
+    Metadata::load(Some(disk.share()), &path, database)
 }
 
 fn initialize(
@@ -635,7 +658,11 @@ struct Stored<'a> {
     table: ReadOnlyTable<&'static str, &'static [u8]>,
 }
 
-impl Stored<'_> {
+impl<'a> Stored<'a> {
+    fn of(path: &'a Path, database: &Database) -> Result<Self, MetadataError> {
+        Ok(Self { path, table: guarded(path, || Ok(database.begin_read()?.open_table(METADATA)?))? })
+    }
+
     fn optional<T: DeserializeOwned>(&self, key: &'static str) -> Result<Option<T>, MetadataError> {
         let Some(record) = guarded(self.path, || Ok(self.table.get(key)?))? else { return Ok(None) };
         record::verify_and_decode(key, record.value())

@@ -134,11 +134,11 @@ impl Guard {
     }
 
     /// Periodically writes the proofs of rollbacks and the members' log positions to disk. If the disk fails, the node keeps
-    /// running, but loses the unsaved proofs and positions at a restart.
+    /// running and tries again, but loses the unsaved proofs and positions at a restart.
     async fn keep_stored(&self, wire: &dyn Wire) {
         let metadata = &self.parts.metadata;
-        let mut saved = metadata.processes();
-        let mut saved_at = Instant::now();
+        let mut tried = metadata.processes();
+        let mut tried_at = Instant::now();
         let boots =
             |all: &[(PublicKey, Process)]| Vec::from_iter(all.iter().map(|(key, it)| (*key, it.boot)));
         loop {
@@ -150,14 +150,16 @@ impl Guard {
             let mut known: Vec<_> = self.lock().processes().collect();
             known.retain(|(key, _)| wire.admits(key));
             known.truncate(PEERS_MAX_COUNT);
-            let is_old = saved_at.elapsed() >= Duration::from_millis(REACHED_SAVE_INTERVAL_MS);
-            if known != saved && (is_old || boots(&known) != boots(&saved)) {
+            let is_old = tried_at.elapsed() >= Duration::from_millis(REACHED_SAVE_INTERVAL_MS);
+            if known != metadata.processes() && (is_old || boots(&known) != boots(&tried)) {
                 let metadata = metadata.clone();
                 let processes = known.clone();
                 if let Ok(Err(error)) = runtime::blocking(move || metadata.save_processes(&processes)).await {
-                    tracing::warn!("could not store the log positions of the other members: {error}");
+                    tracing::warn!(
+                        "could not store the log positions of the other members, retrying: {error}"
+                    );
                 }
-                (saved, saved_at) = (known, Instant::now());
+                (tried, tried_at) = (known, Instant::now());
             }
         }
     }

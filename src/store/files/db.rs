@@ -77,6 +77,11 @@ pub fn open_or_create(
     init: impl FnOnce(&WriteTransaction) -> Result<(), redb::Error>,
 ) -> Result<Database, OpenDatabaseError> {
     create_if_missing(disk, path, cache_bytes, init)?;
+    open(disk, path, cache_bytes)
+}
+
+/// Opens the existing database at `path`, and verifies all of it.
+pub(crate) fn open(disk: &dyn Disk, path: &Path, cache_bytes: usize) -> Result<Database, OpenDatabaseError> {
     let file = ChecksummedFile::new(open_file(disk, path)?, None, path, CorruptionAlarm::default());
     guarded(path, || Ok(builder(path, cache_bytes).create_with_backend(file)?))
 }

@@ -26,6 +26,9 @@ pub use real::RealDisk;
 
 /// A file system. All calls block.
 pub trait Disk: fmt::Debug + Send + Sync {
+    /// Returns another handle to the same file system.
+    fn share(&self) -> Arc<dyn Disk>;
+
     /// Whether a file or a directory has this name.
     ///
     /// # Errors

@@ -54,6 +54,48 @@ fn everything_survives_a_restart_and_the_id_defaults_to_one() {
 }
 
 #[test]
+fn a_change_that_failed_at_any_operation_can_be_repeated_and_is_then_durable() {
+    let open =
+        |disk: &SimulatedDisk| Metadata::open_on(&*disk.mount(), Path::new("/node"), None, KEY).unwrap();
+    let processes = [(PublicKey([9; 32]), Process { starts: 3, ..Process::default() })];
+    for seed in 0..8 {
+        for operation in 1.. {
+            let disk = SimulatedDisk::new("/node", seed);
+            let metadata = open(&disk);
+            metadata.save_peers(&[peer(2)], &[]).unwrap();
+            disk.fail_at(operation);
+            metadata.save_processes(&processes).ok();
+            if disk.is_fault_due() {
+                assert!(operation > 2, "a change writes and syncs");
+                break;
+            }
+            disk.drop_lost_at_read(1 + 3 * seed);
+            // The first repetition can fail too, if the kernel drops the unwritten pages while they are read.
+            metadata.save_processes(&processes).or_else(|_| metadata.save_processes(&processes)).unwrap();
+            let restarted = open(&disk.after_power_cut());
+            assert_eq!(restarted.processes(), processes, "seed {seed}, operation {operation}");
+            assert_eq!(restarted.peers(), [peer(2)], "seed {seed}, operation {operation}");
+        }
+    }
+}
+
+#[test]
+fn a_repeated_change_neither_creates_a_file_nor_writes_to_that_of_another_node() {
+    let disk = SimulatedDisk::new("/node", 7);
+    let open = || Metadata::open_on(&*disk.mount(), Path::new("/node"), None, KEY).unwrap();
+    let path = Path::new("/node").join(METADATA_FILE);
+    let metadata = open();
+    disk.fail_at(1);
+    metadata.count_start().unwrap_err();
+    disk.mount().remove(&path).unwrap();
+    metadata.count_start().unwrap_err();
+    assert!(!disk.mount().exists(&path).unwrap());
+    drop(open());
+    assert!(metadata.count_start().unwrap_err().to_string().contains("was replaced"));
+    assert_eq!(open().starts(), 0);
+}
+
+#[test]
 fn what_is_known_is_told_while_the_disk_hangs_in_a_change() {
     let disk = SimulatedDisk::new("/node", 7);
     let metadata = Metadata::open_on(&*disk.mount(), Path::new("/node"), None, KEY).unwrap();

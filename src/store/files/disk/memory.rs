@@ -32,7 +32,7 @@ type Block = Box<[u8]>;
 #[derive(derive_more::Debug)]
 #[debug("MemoryDisk({:?})", self.room())]
 pub struct MemoryDisk {
-    names: Mutex<Names>,
+    names: Arc<Mutex<Names>>,
     pool: Arc<Mutex<Pool>>,
 }
 
@@ -56,7 +56,7 @@ struct Pool {
 impl MemoryDisk {
     /// An empty file system that holds up to `capacity_bytes`.
     pub fn new(capacity_bytes: u64) -> Self {
-        let disk = Self { names: Mutex::default(), pool: Arc::default() };
+        let disk = Self { names: Arc::default(), pool: Arc::default() };
         disk.set_capacity(capacity_bytes);
         disk
     }
@@ -105,6 +105,10 @@ impl Names {
 }
 
 impl Disk for MemoryDisk {
+    fn share(&self) -> Arc<dyn Disk> {
+        Arc::new(Self { names: self.names.clone(), pool: self.pool.clone() })
+    }
+
     #[cfg(madsim)]
     fn sync_time(&self) -> std::time::Duration {
         std::time::Duration::ZERO

@@ -20,6 +20,10 @@ use crate::runtime;
 pub struct RealDisk;
 
 impl Disk for RealDisk {
+    fn share(&self) -> Arc<dyn Disk> {
+        Arc::new(Self)
+    }
+
     #[cfg(madsim)]
     fn sync_time(&self) -> std::time::Duration {
         std::time::Duration::ZERO

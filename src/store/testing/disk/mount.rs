@@ -52,6 +52,10 @@ impl Mount {
 }
 
 impl Disk for Mount {
+    fn share(&self) -> Arc<dyn Disk> {
+        Arc::new(Self::new(self.disk.clone(), self.life))
+    }
+
     #[cfg(madsim)]
     fn sync_time(&self) -> std::time::Duration {
         self.disk.draw_sync_time()
