@@ -113,21 +113,24 @@ impl Guard {
     async fn keep_telling(&self, wire: &dyn Wire) {
         // For each member: its boot ID, and the position that was last sent to it. A member that restarts may forget the
         // position, so a new boot ID makes this node send it again.
-        let mut told: BTreeMap<NodeId, (u64, DurablePosition)> = BTreeMap::new();
+        let mut told: BTreeMap<PublicKey, (NodeId, u64, DurablePosition)> = BTreeMap::new();
         loop {
             // Send no positions while this node still waits to be cleared of a possible rollback. This process may be a copy of
             // the real node, and a member treats whichever process sends a position as the node's current process.
             self.stages.subscribe().wait_for(|(stage, _)| !stage.waits()).await.ok();
             let reached = self.parts.storage.log.reached();
-            let members =
-                wire.connected().into_iter().filter_map(|(id, key)| Some((id, self.process_of(&key)?.boot)));
-            let due = members.filter(|(id, boot)| told.get(id) != Some(&(*boot, reached)));
-            let answers = due.map(|(id, boot)| async move {
-                Some((id, boot, wire.tell(id, self.parts.boot, reached).await?))
+            told.retain(|key, _| wire.admits(key));
+            let members = wire
+                .connected()
+                .into_iter()
+                .filter_map(|(id, key)| Some((id, key, self.process_of(&key)?.boot)));
+            let due = members.filter(|(id, key, boot)| told.get(key) != Some(&(*id, *boot, reached)));
+            let answers = due.map(|(id, key, boot)| async move {
+                Some((id, key, boot, wire.tell(id, self.parts.boot, reached).await?))
             });
-            for (member, boot, furthest) in join_all(answers).await.into_iter().flatten() {
+            for (member, key, boot, furthest) in join_all(answers).await.into_iter().flatten() {
                 self.step(Event::Reminded(member, furthest)).await;
-                told.insert(member, (boot, reached));
+                told.insert(key, (member, boot, reached));
             }
             crate::ticks::pause(Duration::from_millis(REACHED_TELL_INTERVAL_MS)).await;
         }
