@@ -113,7 +113,7 @@ pub enum DataDirError {
         path: PathBuf,
     },
     /// The disk is full.
-    #[error("cannot write to {}: no space is left. Free disk space, or move data_dir", path.display())]
+    #[error("cannot write to {}: no space is left. Free disk space or inodes, or move data_dir", path.display())]
     Full {
         /// The path that could not be written.
         path: PathBuf,

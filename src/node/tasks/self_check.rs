@@ -63,6 +63,7 @@ impl SelfCheck {
         let findings = [
             self.unix_socket.as_deref().and_then(|path| missing_socket(&node, path)),
             dir.and_then(|dir| volatile(&node, dir)),
+            dir.filter(|dir| is_full && statvfs::lacks_inodes(dir)).map(|dir| no_inodes(&node, dir)),
             match disk.refusal(now) {
                 Some(refusal) => Some(no_disk_space(&node, disk.medium(), refusal, dir)),
                 None if is_full => dir.and_then(|dir| kept_copies_on_full_disk(&node, dir)),
@@ -131,6 +132,15 @@ fn volatile(node: &str, dir: &Path) -> Option<Finding> {
         format!("the data directory {} of node {node} is on {kind}, so a reboot erases it", dir.display());
     let action = "stop the node, and move the directory to a disk";
     Some(Finding::new(Severity::Warning, "volatile_data_dir", message, action))
+}
+
+fn no_inodes(node: &str, dir: &Path) -> Finding {
+    let dir = dir.display();
+    let message = format!("the disk of node {node} has run out of inodes, so it counts as full");
+    let action = format!(
+        "delete or move small files on the file system of {dir}, such as old chains of backups, but none in that directory. `df -i {dir}` shows the free inodes"
+    );
+    Finding::new(Severity::Warning, "no_inodes", message, action)
 }
 
 fn kept_copies(node: &str, dir: &Path) -> Option<Finding> {

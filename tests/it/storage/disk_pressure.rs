@@ -180,6 +180,44 @@ fn running_node_serves_reads_when_others_take_the_last_byte() {
 }
 
 #[test]
+fn disk_without_inodes_is_full_until_files_are_deleted() {
+    let dir = TempDir::new().unwrap();
+    let base = dir.path().join("disk");
+    let Some(_disk) = Disk::mount(&base, "size=1g,nr_inodes=1000", "disk_without_inodes") else { return };
+    let mut node = Node::new(1, &base, &[]).at_http_addr(free_tcp_port());
+    node.start_serving();
+    write(&node, 0).ok();
+    let small_files = base.join("chains");
+    std::fs::create_dir(&small_files).unwrap();
+    let take_all_inodes = || {
+        for number in 0..1_000 {
+            std::fs::write(small_files.join(number.to_string()), "").ok();
+        }
+    };
+    let is_reported = |node: &Node| node.get("/doctor").body.contains("no_inodes");
+    let assert_full = |node: &Node| {
+        wait_until("doctor names the cause", || is_reported(node));
+        assert_eq!(disk_of(node)["state"], "exhausted");
+        assert_disk_full(&write(node, 1), 1);
+        assert!(node.value("k0") == Some(value(0)));
+    };
+    take_all_inodes();
+    assert_full(&node);
+
+    println!("phase: a restart without a free inode");
+    assert_eq!(node.terminate().code(), Some(0), "{}", node.last_log());
+    take_all_inodes();
+    node.spawn();
+    node.wait_until_ready();
+    assert_full(&node);
+
+    println!("phase: the files are deleted");
+    std::fs::remove_dir_all(&small_files).unwrap();
+    node.wait_until_writable();
+    wait_until("the finding is gone", || !is_reported(&node));
+}
+
+#[test]
 fn node_starts_and_serves_reads_without_a_free_byte() {
     let dir = TempDir::new().unwrap();
     let http_addr = free_tcp_port();

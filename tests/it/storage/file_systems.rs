@@ -57,6 +57,16 @@ fn file_system_that_reports_no_size_takes_writes() {
 }
 
 #[test]
+fn file_system_that_reports_no_free_inodes_because_it_has_no_limit_takes_writes() {
+    for fault in ["no-inode-limit", "fuse-counts-files"] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut node = node_with(fault, dir.path());
+        node.start_serving();
+        node.put("key", "value");
+    }
+}
+
+#[test]
 fn node_starts_and_restarts_without_hard_links() {
     let dir = tempfile::tempdir().unwrap();
     let mut node = node_with("no-links", dir.path());

@@ -59,6 +59,12 @@ static long imitate_statfs(const char *path, struct statfs *found) {
   fstatfs(fd, found);
   close(fd);
   if (has("no-size")) found->f_blocks = found->f_bfree = found->f_bavail = 0;
+  if (has("no-inode-limit")) found->f_files = found->f_ffree = 0;
+  if (has("fuse-counts-files")) {
+    found->f_type = 0x65735546;
+    found->f_files = 5000;
+    found->f_ffree = 0;
+  }
   if (has("reserved-blocks")) {
     found->f_blocks = found->f_bfree = (4L << 30) / found->f_frsize;
     found->f_bavail = found->f_bfree / 2;
