@@ -2,6 +2,7 @@
 //! them, which deletes their data. It also purges revisions that clients have compacted.
 
 mod retention;
+mod stored_ages;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +12,8 @@ use aspen_model::{DiskState, HistoryPurge, HistoryPurgeReply, KvError, Request, 
 use aspen_raft::consensus::observe::Route;
 use bytesize::ByteSize;
 use futures::future::{BoxFuture, try_join_all};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use self::retention::{Extent, Retention, over_count};
 use crate::routing::replicated_state::ReplicatedState;
@@ -57,36 +60,56 @@ pub fn keep_bounded(state: Arc<ReplicatedState>, keep_revisions: u64) -> BoxFutu
 /// Older history is compacted when it exceeds a limit on revisions or on bytes. Runs until this future is dropped.
 pub fn keep_recent(state: Arc<ReplicatedState>, min_age: Duration) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let mut checks = Checks::new(&state);
-        let mut retention = Retention::new(min_age);
-        let mut has_warned = false;
-        loop {
-            let extent = checks.next().await;
-            // Followers also record when they first saw each revision, so that a new leader knows the age of the history.
-            retention.note(extent.newest);
-            if !checks.leads() {
-                continue;
+        let (sender, receiver) = oneshot::channel();
+        let read_ages = async {
+            match stored_ages::read(&state, min_age).await {
+                Ok(ages) => drop(sender.send(ages)),
+                Err(error) => tracing::warn!(
+                    "the stored times of the history could not be read, so its age counts from this node's start: {error}"
+                ),
             }
-            let short = reserve_of_short_disk(&state);
-            let measure = |from, up_to| state.replica.reader().measure_history(from, up_to);
-            let due = retention.due(extent, short, measure).await.unwrap_or_else(|error| {
-                tracing::warn!("the size of the history could not be measured: {error}");
-                None
-            });
-            has_warned &= short.is_some();
-            if let Some((revision, reserve)) =
-                due.zip(short).filter(|(due, _)| !has_warned && retention.is_recent(*due))
-            {
-                has_warned = true;
-                tracing::warn!(
-                    "disk space is low on a member: compacting history newer than {} minutes, up to revision {revision}; about {} of history is kept. Watchers that lag further must list again; add disk space",
-                    min_age.as_secs().div_ceil(60),
-                    ByteSize(retention::max_bytes(Some(reserve)))
-                );
-            }
-            checks.compact_and_purge(due).await;
-        }
+        };
+        futures::join!(read_ages, compact_by_age(&state, min_age, receiver));
     })
+}
+
+async fn compact_by_age(
+    state: &ReplicatedState,
+    min_age: Duration,
+    mut stored_ages: oneshot::Receiver<Vec<(Instant, Revision)>>,
+) {
+    let mut checks = Checks::new(state);
+    let mut retention = Retention::new(min_age);
+    let mut has_warned = false;
+    loop {
+        let extent = checks.next().await;
+        if let Ok(ages) = stored_ages.try_recv() {
+            retention.inherit(ages);
+        }
+        // Followers also record when they first saw each revision, so that a new leader knows the age of the history.
+        retention.note(extent.newest);
+        if !checks.leads() {
+            continue;
+        }
+        let short = reserve_of_short_disk(state);
+        let measure = |from, up_to| state.replica.reader().measure_history(from, up_to);
+        let due = retention.due(extent, short, measure).await.unwrap_or_else(|error| {
+            tracing::warn!("the size of the history could not be measured: {error}");
+            None
+        });
+        has_warned &= short.is_some();
+        if let Some((revision, reserve)) =
+            due.zip(short).filter(|(due, _)| !has_warned && retention.is_recent(*due))
+        {
+            has_warned = true;
+            tracing::warn!(
+                "disk space is low on a member: compacting history newer than {} minutes, up to revision {revision}; about {} of history is kept. Watchers that lag further must list again; add disk space",
+                min_age.as_secs().div_ceil(60),
+                ByteSize(retention::max_bytes(Some(reserve)))
+            );
+        }
+        checks.compact_and_purge(due).await;
+    }
 }
 
 /// Returns the smallest reserve of any member's disk that is short of space, or `None` if no disk is short. A disk's reserve is

@@ -43,7 +43,7 @@ impl Clock {
     }
 
     /// Nodes see the new time within a second.
-    fn set(&self, ahead_s: u64) {
+    pub(crate) fn set(&self, ahead_s: u64) {
         let new = self.file.with_extension("new");
         std::fs::write(&new, format!("+{ahead_s}")).unwrap();
         std::fs::rename(new, &self.file).unwrap();

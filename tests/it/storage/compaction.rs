@@ -7,6 +7,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use crate::availability::clock_jumps::Clock;
 use crate::support::bearer::text;
 use crate::support::cluster::Cluster;
 use crate::support::disk::Disk;
@@ -41,6 +42,47 @@ fn disk_bytes(path: &Path) -> u64 {
         Ok(entries) => entries.map(|entry| disk_bytes(&entry.unwrap().path())).sum(),
         Err(_) => std::fs::metadata(path).map_or(0, |file| file.blocks() * 512),
     }
+}
+
+#[test]
+fn old_history_is_compacted_soon_after_a_restart_and_recent_history_is_kept() {
+    const MIN_AGE_S: u32 = 200;
+    const DAY_S: u64 = 24 * 60 * 60;
+    let dir = TempDir::new().unwrap();
+    let Some(clock) = Clock::new(dir.path(), "old_history_is_compacted_soon_after_a_restart") else { return };
+    let mut node = clock
+        .node(1, &[])
+        .with_env("ASPEN_KV__HISTORY_MIN_AGE_S", &MIN_AGE_S.to_string())
+        .with_env("ASPEN_KV__COMPRESSION", "off");
+    node.start_serving();
+    node.put("state", &"v".repeat(1 << 20));
+    // Each of these puts stores the value again, without sending it.
+    let add_history = |node: &Node, mib: u64| {
+        for _ in 0..mib {
+            node.post("/v3/kv/put", &json!({"key": text("state"), "ignore_value": true})).ok();
+        }
+    };
+    add_history(&node, 300);
+    let old = status(&node, "revision");
+    clock.jump(DAY_S, &node);
+    add_history(&node, 50);
+    assert_eq!(status(&node, "compacted_revision"), 0);
+
+    println!("phase: after a boot, the clock is at first a year ahead");
+    node.kill();
+    clock.set(365 * DAY_S);
+    node.start();
+    clock.jump(DAY_S, &node);
+    wait_until("the clock is trusted", || node.figure("aspen_uptime_seconds") >= f64::from(MIN_AGE_S / 10));
+    wait_until("old history is compacted", || status(&node, "compacted_revision") > 0);
+
+    println!("phase: a later jump");
+    clock.jump(2 * DAY_S, &node);
+    // The compactor checks several times in this time.
+    let until_s = node.figure("aspen_uptime_seconds") + 4.0;
+    wait_until("the node has run for a while", || node.figure("aspen_uptime_seconds") >= until_s);
+    let kept_old_mib = old - status(&node, "compacted_revision");
+    assert!((250..=282).contains(&kept_old_mib), "recent history counted as old: {kept_old_mib}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

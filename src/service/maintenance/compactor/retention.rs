@@ -1,8 +1,8 @@
 //! The default policy that decides which history the automatic compaction discards.
 //!
-//! A revision's age does not come from a stored timestamp. It is measured on the monotonic clock, from when this process first
-//! saw the revision applied. That is never earlier than when the revision was written. So after a restart, or on a node that
-//! lagged, history can look younger than it is, but never older.
+//! A revision's age is measured on the monotonic clock, from when this process first saw the revision applied. That is
+//! never earlier than when the revision was written. Only the history from before the process started gets its first
+//! ages from stored times ([`super::stored_ages`]).
 //!
 //! # Invariants
 //!
@@ -63,6 +63,8 @@ pub(super) struct Retention {
     /// Samples from the last `min_age`, the oldest first. Each is a time and the revision that was the newest then. Each
     /// periodic check adds at most one.
     recent: VecDeque<(Instant, Revision)>,
+    /// Revisions from before this process started, the oldest first, each with the time when it reaches `min_age`.
+    inherited: VecDeque<(Instant, Revision)>,
     /// The newest revision that is known to be at least `min_age` old.
     old: Revision,
     sizes: Option<Sizes>,
@@ -70,7 +72,19 @@ pub(super) struct Retention {
 
 impl Retention {
     pub(super) fn new(min_age: Duration) -> Self {
-        Self { min_age, recent: VecDeque::new(), old: Revision::default(), sizes: None }
+        Self {
+            min_age,
+            recent: VecDeque::new(),
+            inherited: VecDeque::new(),
+            old: Revision::default(),
+            sizes: None,
+        }
+    }
+
+    /// Records when revisions from before this process started reach `min_age`. The oldest must come first.
+    pub(super) fn inherit(&mut self, ages: Vec<(Instant, Revision)>) {
+        assert!(ages.is_sorted_by_key(|(old_at, _)| *old_at), "the oldest revision comes first");
+        self.inherited = ages.into();
     }
 
     /// Records that `newest` is the newest revision right now, so that its age is known later.
@@ -83,8 +97,14 @@ impl Retention {
         while let Some(&(seen, revision)) = self.recent.front()
             && now - seen >= self.min_age
         {
-            self.old = revision;
+            self.old = self.old.max(revision);
             self.recent.pop_front();
+        }
+        while let Some(&(old_at, revision)) = self.inherited.front()
+            && old_at <= now
+        {
+            self.old = self.old.max(revision);
+            self.inherited.pop_front();
         }
     }
 

@@ -85,7 +85,26 @@ async fn small_history_is_kept_at_any_age() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_a_restart_all_history_counts_as_recent() {
+async fn history_from_before_a_restart_goes_when_its_stored_times_say_so() {
+    let mut leader = Leader::with_values_of(100);
+    // The node first sees an old checkpoint, and then the rest of its log.
+    leader.run(1, 0).await;
+    leader.run(1, 1_000_000).await;
+    let after = |seconds| Instant::now() + Duration::from_secs(seconds);
+    leader.retention.inherit(vec![(after(0), Revision(200_000)), (after(100), Revision(500_000))]);
+    leader.run(99, 0).await;
+    assert_eq!(leader.extent.compacted, Revision(200_000));
+    for _ in 100..KEEP_S {
+        leader.run(1, 0).await;
+        assert_eq!(leader.extent.compacted, Revision(500_000));
+        assert!(!leader.retention.is_recent(Revision(500_000)));
+    }
+    leader.run(1, 0).await;
+    assert_eq!(leader.kept(), HISTORY_DEFAULT_REVISIONS);
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_stored_times_all_history_counts_as_recent_after_a_restart() {
     let mut leader = Leader::with_values_of(MIB);
     leader.run(KEEP_S - 1, 1).await;
     leader.retention = Retention::new(Duration::from_millis(KEEP_MS));

@@ -1,0 +1,80 @@
+//! Finds the age of the history that was written before this process started, from the stored times of its revisions.
+//!
+//! # Invariants
+//!
+//! - The wall clock decides only once, after it has had time to be set. A later jump of the clock changes no age.
+//! - Revisions that are written after the node has first caught up get no age from here. Their stored times may come
+//!   from a clock that was not set yet.
+
+use std::time::Duration;
+
+use aspen_model::Revision;
+use aspen_model::clock::whole_second_ms;
+use aspen_raft::ticks;
+use aspen_store::mvcc::error::StateError;
+use aspen_store::state::StateReader;
+use tokio::time::Instant;
+
+use super::CHECK_INTERVAL_MS;
+use crate::routing::replicated_state::ReplicatedState;
+
+/// The longest wait for the clock to be set after a boot. A machine with a network needs far less.
+const CLOCK_WAIT_MAX_S: u64 = 15 * 60;
+
+/// The wait for the clock is at most `min_age` divided by this number, so that it adds little to the kept history.
+const CLOCK_WAIT_DIVISOR: u32 = 10;
+
+/// The number of steps into which `min_age` is divided. Each costs one lookup, and history is kept for at most one step
+/// too long.
+const STEPS_COUNT: u32 = 256;
+
+/// Waits until the clock can be trusted. Returns revisions, each with the time from which it is at least `min_age` old.
+pub(super) async fn read(
+    state: &ReplicatedState,
+    min_age: Duration,
+) -> Result<Vec<(Instant, Revision)>, StateError> {
+    let trusted_at = Instant::now() + clock_wait(min_age);
+    while !state.replica.has_leader() || state.catch_up().await.is_err() {
+        ticks::pause(Duration::from_millis(CHECK_INTERVAL_MS)).await;
+    }
+    let reader = state.replica.reader();
+    let inherited = reader.revision();
+    tokio::time::sleep_until(trusted_at).await;
+    state.replica.reports.await_time().await;
+    look_up(reader, inherited, min_age).await
+}
+
+fn clock_wait(min_age: Duration) -> Duration {
+    (min_age / CLOCK_WAIT_DIVISOR).min(Duration::from_secs(CLOCK_WAIT_MAX_S))
+}
+
+async fn look_up(
+    reader: &StateReader,
+    up_to: Revision,
+    min_age: Duration,
+) -> Result<Vec<(Instant, Revision)>, StateError> {
+    let now_ms = reader.clock().now_ms();
+    let now = Instant::now();
+    let mut found = Vec::new();
+    for step in 0..STEPS_COUNT {
+        let left = min_age * step / STEPS_COUNT;
+        let age_ms = u64::try_from(min_age.saturating_sub(left).as_millis()).unwrap_or(u64::MAX);
+        // There is no revision for a time before the history begins, or for one that a wrong clock has made ambiguous.
+        if let Ok(revision) = reader.revision_at(whole_second_ms(now_ms.saturating_sub(age_ms))).await? {
+            found.push((now + left, revision.min(up_to)));
+        }
+    }
+    Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_clock_is_trusted_after_a_tenth_of_the_setting_or_fifteen_minutes() {
+        for (min_age_s, wait_s) in [(60, 6), (900, 90), (9_000, 900), (30 * 86_400, 900)] {
+            assert_eq!(clock_wait(Duration::from_secs(min_age_s)), Duration::from_secs(wait_s));
+        }
+    }
+}
