@@ -8,12 +8,13 @@
 //! - [`Metrics::keep_sampling`] must run on every backend, because histogram samples pile up in memory until they are folded
 //!   into buckets.
 //! - The number of series is limited. Labels hold node IDs, operations, codes and a limited number of client names, never keys
-//!   or addresses.
+//!   or addresses. The series of a peer or a client are dropped once it is gone.
 
 pub mod catalog;
 pub mod etcd_names;
 pub(crate) mod gauges;
 mod process;
+mod transient;
 
 use std::sync::Arc;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
@@ -24,6 +25,7 @@ use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, Promet
 
 use self::catalog::{Kind, Metric};
 use self::process::Process;
+use self::transient::Registries;
 
 /// The histogram buckets for durations, in seconds. They range from a local read to the longest request. For scale, a write on a
 /// fast disk takes about a millisecond.
@@ -51,6 +53,7 @@ pub struct MetricsError(#[from] BuildError);
 #[derive(Clone, Debug)]
 pub struct Metrics {
     registry: PrometheusHandle,
+    transient: PrometheusHandle,
     load: Arc<Load>,
     started: Instant,
     started_at_s: f64,
@@ -59,11 +62,16 @@ pub struct Metrics {
 /// Installs the registry that all metric macros write to. It can be called only once in a process.
 ///
 /// # Errors
-/// [`MetricsError`], if the process has one already.
+/// [`MetricsError`], if a histogram's buckets are invalid.
+///
+/// # Panics
+/// If the process has a registry already.
 pub fn install() -> Result<Metrics, MetricsError> {
-    let registry = builder()?.install_recorder()?;
+    let registries = Registries::new()?;
+    let metrics = Metrics::new(&registries);
+    ::metrics::set_global_recorder(registries).expect("the registry is installed only once");
     describe();
-    Ok(Metrics::new(registry))
+    Ok(metrics)
 }
 
 fn builder() -> Result<PrometheusBuilder, BuildError> {
@@ -98,10 +106,11 @@ fn describe() {
 }
 
 impl Metrics {
-    fn new(registry: PrometheusHandle) -> Self {
+    fn new(registries: &Registries) -> Self {
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Self {
-            registry,
+            registry: registries.lasting.handle(),
+            transient: registries.transient.handle(),
             load: Arc::default(),
             started: Instant::now(),
             started_at_s: since_epoch.as_secs_f64(),
@@ -111,6 +120,7 @@ impl Metrics {
     /// All metrics in the text format of Prometheus.
     pub fn render(&self) -> String {
         let mut text = self.registry.render();
+        text += &self.transient.render();
         text += &etcd_names::render(&text);
         let process = Process::read().unwrap_or_default();
         process.render(&mut text, self.started_at_s, self.started.elapsed().as_secs_f64());
@@ -139,6 +149,8 @@ impl Metrics {
         loop {
             self.load.sample_next(&mut since, &watchers).await;
             self.registry.run_upkeep();
+            // Only rendering drops idle series, and a node may never be scraped.
+            self.transient.render_to_write(&mut std::io::sink()).ok();
         }
     }
 }
@@ -151,8 +163,8 @@ mod tests {
 
     #[test]
     fn histograms_have_the_buckets_of_their_unit() {
-        let recorder = builder().unwrap().build_recorder();
-        let metrics = Metrics::new(recorder.handle());
+        let recorder = Registries::new().unwrap();
+        let metrics = Metrics::new(&recorder);
         ::metrics::with_local_recorder(&recorder, || {
             describe();
             ::metrics::histogram!("aspen_storage_fsync_seconds").record(0.000_2);
@@ -173,8 +185,8 @@ mod tests {
 
     #[test]
     fn series_of_the_transport_are_exported_by_their_names_before_the_first_event() {
-        let recorder = builder().unwrap().build_recorder();
-        let metrics = Metrics::new(recorder.handle());
+        let recorder = Registries::new().unwrap();
+        let metrics = Metrics::new(&recorder);
         ::metrics::with_local_recorder(&recorder, || {
             describe();
             ::metrics::counter!("aspen_log_entries_total").increment(1);

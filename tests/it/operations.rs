@@ -4,6 +4,7 @@ mod activity;
 mod actors;
 mod agents;
 mod doctor;
+mod peer_metrics;
 mod reloads;
 mod systemd;
 mod upgrade;

@@ -75,6 +75,7 @@ pub(crate) async fn keep_fault_tolerance(agents: Arc<dyn NodeAgents>) {
 
 /// Updates the gauges for the node, Raft and the store with their current values.
 pub(crate) fn publish(raft: &RaftHandle, reader: &StateReader, status: &ClusterStatus) {
+    super::transient::keep_members(status);
     let raft = observe::metrics(raft);
     // Raft keeps reporting its last leader until a new one is elected. So ignore that leader if the node's status says that
     // there is none, or that this node was removed.

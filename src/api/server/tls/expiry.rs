@@ -24,8 +24,7 @@ const CLIENT_GONE_AFTER_MS: u64 = 2 * CLIENT_CHECK_INTERVAL_MS;
 /// renew their certificates or disconnect.
 const EXPIRING_CLIENTS_MAX_COUNT: usize = 1_000;
 
-/// The most client names that get their own series in the expiry metric. The limit is needed because the metrics registry never
-/// removes a series.
+/// The most client names that get their own series in the expiry metric at one time, so that a scrape stays small.
 const CLIENT_SERIES_MAX_COUNT: usize = 100;
 
 /// What the node uses a certificate for.
@@ -97,6 +96,8 @@ impl ExpiringClients {
     pub fn sample(&mut self, now: Instant) -> &BTreeMap<String, i64> {
         let gone_after = Duration::from_millis(CLIENT_GONE_AFTER_MS);
         self.seen.retain(|_, (_, seen_at)| now.saturating_duration_since(*seen_at) < gone_after);
+        // A name that the last sample has set to 0 makes way for others.
+        self.series.retain(|_, at_s| *at_s != 0);
         self.series.values_mut().for_each(|at_s| *at_s = 0);
         self.series.entry(String::new()).or_default();
         for (name, (expiry, _)) in &self.seen {
@@ -153,5 +154,10 @@ mod tests {
         assert_eq!(clients.expiries().len(), EXPIRING_CLIENTS_MAX_COUNT);
         let series = clients.sample(now);
         assert_eq!((series.len(), series[""]), (CLIENT_SERIES_MAX_COUNT + 1, soon - 1));
+
+        let later = now + Duration::from_millis(CLIENT_GONE_AFTER_MS);
+        clients.sample(later);
+        clients.note("new", &ending(soon), later);
+        assert_eq!(*clients.sample(later), BTreeMap::from([(String::new(), 0), ("new".to_owned(), soon)]));
     }
 }

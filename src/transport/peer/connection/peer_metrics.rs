@@ -4,6 +4,7 @@
 //! # Invariants
 //!
 //! - Labels hold only the IDs of admitted nodes.
+//! - No handle to a series is kept, because the node drops a peer's series when they are idle.
 //! - Sampling never keeps a connection open, and stops when the connection closes.
 
 use std::pin::pin;
@@ -29,15 +30,20 @@ pub(super) fn send_failures(peer: NodeId) -> Counter {
 /// Spawns a task that periodically records the connection's bytes and round-trip time in the metrics for `peer`. The task ends
 /// when the connection closes.
 pub(super) fn sample(peer: NodeId, connection: &Connection) {
-    send_failures(peer).increment(0);
-    let mut sent = ByteCount::new(counter!("etcd_network_peer_sent_bytes_total", "To" => label(peer)));
-    let mut received =
-        ByteCount::new(counter!("etcd_network_peer_received_bytes_total", "From" => label(peer)));
-    let round_trips = histogram!("etcd_network_peer_round_trip_time_seconds", "To" => label(peer));
+    let mut sent = ByteCount::default();
+    let mut received = ByteCount::default();
     let mut count = move |stats: ConnectionStats| {
-        sent.advance_to(stats.udp_tx.bytes);
-        received.advance_to(stats.udp_rx.bytes)
+        let sent_bytes = sent.advance_to(stats.udp_tx.bytes);
+        let received_bytes = received.advance_to(stats.udp_rx.bytes);
+        counter!("etcd_network_peer_sent_bytes_total", "To" => label(peer)).increment(sent_bytes);
+        counter!("etcd_network_peer_received_bytes_total", "From" => label(peer)).increment(received_bytes);
+        send_failures(peer).increment(0);
+        received_bytes
     };
+    let round_trips = move || histogram!("etcd_network_peer_round_trip_time_seconds", "To" => label(peer));
+    // All series of the peer exist from the start of its connection.
+    count(connection.stats());
+    drop(round_trips());
     let handle = connection.weak_handle();
     let closed = handle.closed();
     tokio::spawn(async move {
@@ -56,7 +62,7 @@ pub(super) fn sample(peer: NodeId, connection: &Connection) {
                 && connection.alpn() == ALPN_RAFT
                 && let Some(rtt) = PeerConnection::of(&connection, None).rtt
             {
-                round_trips.record(rtt);
+                round_trips().record(rtt);
             }
         };
         if let Some(closed) = closed {
@@ -70,22 +76,17 @@ fn label(peer: NodeId) -> String {
     format!("{:x}", peer.0)
 }
 
-/// Adds the bytes of one connection to a counter that all connections to the peer share.
+/// The bytes of one connection that were already added to the counter which all connections to the peer share.
+#[derive(Default)]
 struct ByteCount {
-    counter: Counter,
     counted_bytes: u64,
 }
 
 impl ByteCount {
-    fn new(counter: Counter) -> Self {
-        Self { counter, counted_bytes: 0 }
-    }
-
-    /// Takes the connection's running total of bytes, and adds the increase since the last call to the counter. Returns that increase.
+    /// Takes the connection's running total of bytes, and returns the increase since the last call.
     fn advance_to(&mut self, total_bytes: u64) -> u64 {
         let new_bytes = total_bytes.saturating_sub(self.counted_bytes);
         self.counted_bytes += new_bytes;
-        self.counter.increment(new_bytes);
         new_bytes
     }
 }
