@@ -8,4 +8,5 @@ pub(crate) mod login_queue;
 pub(crate) mod password;
 mod permissions;
 pub(crate) mod policy;
+pub(crate) mod used_logins;
 pub(crate) mod user_token;

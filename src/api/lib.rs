@@ -64,6 +64,7 @@ use self::admission::write_window::WriteWindows;
 use self::auth::authenticate::Credentials;
 pub use self::auth::declared::ensure_declared_users;
 use self::auth::login_queue::LoginQueue;
+use self::auth::used_logins::UsedLogins;
 pub use self::error::PeerError;
 pub use self::http::peers::PeerExchange;
 use self::metrics::requests::{RequestMetrics, TunnelMetrics};
@@ -192,6 +193,7 @@ struct Shared {
     logins: Arc<Semaphore>,
     operator_slots: Arc<Semaphore>,
     login_queue: LoginQueue,
+    used_logins: UsedLogins,
     health_calls: Arc<Semaphore>,
     conditions: OnceLock<conditions::Subscription>,
     writes: WriteWindows,
@@ -260,6 +262,7 @@ impl Api {
             logins: Arc::new(Semaphore::new(LOGINS_MAX_COUNT)),
             operator_slots: Arc::new(Semaphore::new(OPERATOR_SLOTS_COUNT)),
             login_queue: LoginQueue::new(&memory),
+            used_logins: UsedLogins::default(),
             health_calls: Arc::new(Semaphore::new(HEALTH_CALLS_MAX_COUNT)),
             conditions: OnceLock::new(),
             writes: WriteWindows::default(),

@@ -1,7 +1,7 @@
 //! Identifies the sender of a request by its token. Without a token, the public key or TLS certificate of the connection
 //! identifies the sender.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use aspen_model::messages::authpb::User;
@@ -10,7 +10,7 @@ use axum::extract::Request;
 use data_encoding::BASE64;
 
 use super::policy::MONITORING_PATHS;
-use super::user_token;
+use super::user_token::{self, Login};
 use crate::deadline::Deadline;
 use crate::refusal::Refusal;
 use crate::server::connection::{Channel, Connection};
@@ -18,6 +18,7 @@ use crate::traffic::trace::Trace;
 use crate::{ApiState, Shared};
 use aspen_access::looks_like_client_token;
 use aspen_store::memory::fair_queue::Flow;
+use aspen_store::mvcc::auth::AuthView;
 
 /// Headers that show that a proxy has forwarded a request. The Unix user at the other end of such a connection is the one who
 /// runs the proxy, and may not be the real sender.
@@ -27,11 +28,7 @@ const PROXY_HEADERS: [&str; 4] = ["forwarded", "x-forwarded-for", "x-real-ip", "
 /// as requiring a leader.
 #[derive(Clone)]
 pub(crate) struct Credentials {
-    token: Option<Arc<[u8]>>,
-    /// The cluster time at which the request arrived, or 0 if it has no token. A user token's expiry is checked against this
-    /// time, not the current time. Streams and lock waits check their token again whenever users change, and must not fail just
-    /// because the token has expired since they began.
-    arrived_at_ms: u64,
+    token: Option<Arc<SentToken>>,
     pub(crate) connection: Arc<Connection>,
     pub(crate) trace: Arc<Trace>,
     /// The name of a header which shows that a proxy forwarded the request.
@@ -41,6 +38,14 @@ pub(crate) struct Credentials {
     /// The client's own timeout for the request. It is read from the headers only for methods that need no credentials, such as
     /// logins.
     pub(crate) timeout: Option<Duration>,
+}
+
+/// The token of one request.
+struct SentToken {
+    bytes: Box<[u8]>,
+    /// The login, once this member has accepted the token as a user's. Its expiry is not checked again. Streams and lock
+    /// waits verify their token whenever users change, and must not fail just because it has expired since they began.
+    accepted: OnceLock<Login>,
 }
 
 impl Credentials {
@@ -68,8 +73,7 @@ impl Credentials {
         let token = sent.map(|sent| token_in(sent.as_bytes(), request.uri().path()));
         let socket = &connection.caller;
         Self {
-            arrived_at_ms: if token.is_some() { api.access.now_ms() } else { 0 },
-            token,
+            token: token.map(|bytes| Arc::new(SentToken { bytes, accepted: OnceLock::new() })),
             trace: Trace::new(
                 &api.load.traffic,
                 socket.ends.map(|ends| ends.other),
@@ -92,7 +96,7 @@ impl Credentials {
     }
 
     pub(crate) fn token(&self) -> Option<&[u8]> {
-        self.token.as_deref()
+        self.token.as_ref().map(|token| &*token.bytes)
     }
 }
 
@@ -101,7 +105,7 @@ impl Credentials {
 ///
 /// Basic authentication is accepted only if `path` is a monitoring route, because many monitoring tools can send nothing else.
 /// Other routes do not accept it: a browser that has once sent the password would add it to the requests of any web page.
-fn token_in(header: &[u8], path: &str) -> Arc<[u8]> {
+fn token_in(header: &[u8], path: &str) -> Box<[u8]> {
     let after = |scheme: &str| {
         let (start, rest) = header.split_at_checked(scheme.len())?;
         start.eq_ignore_ascii_case(scheme.as_bytes()).then(|| rest.trim_ascii())
@@ -109,9 +113,9 @@ fn token_in(header: &[u8], path: &str) -> Arc<[u8]> {
     let password = || {
         let encoded = after("Basic ").filter(|_| MONITORING_PATHS.contains(&path))?;
         let login = BASE64.decode(encoded).ok()?;
-        login.splitn(2, |byte| *byte == b':').nth(1).map(Arc::<[u8]>::from)
+        login.splitn(2, |byte| *byte == b':').nth(1).map(Box::<[u8]>::from)
     };
-    password().unwrap_or_else(|| Arc::from(after("Bearer ").unwrap_or(header)))
+    password().unwrap_or_else(|| Box::from(after("Bearer ").unwrap_or(header)))
 }
 
 /// The sender of a request.
@@ -194,14 +198,15 @@ impl Shared {
             Channel::Plain | Channel::Unix | Channel::Tls(_) => None,
         };
         let not_admitted = Who::Nobody(AuthError::NotAdmitted);
-        let who = match (credentials.token(), channel, &users) {
+        let who = match (&credentials.token, channel, &users) {
             (_, Channel::Tunnel { .. }, _) if through.is_none() => not_admitted,
-            (Some(token), ..) if access.is_node_token(token) => Who::Operator,
-            (Some(token), ..) if looks_like_client_token(token) => {
-                access.client_with_token(token).map_or(not_admitted, Who::Client)
+            (Some(token), ..) if access.is_node_token(&token.bytes) => Who::Operator,
+            (Some(token), ..) if looks_like_client_token(&token.bytes) => {
+                access.client_with_token(&token.bytes).map_or(not_admitted, Who::Client)
             }
-            (Some(token), _, Some(users)) => user_token::user_of(users, token, credentials.arrived_at_ms)?
-                .map_or(Who::Nobody(AuthError::BadToken), Who::User),
+            (Some(token), _, Some(users)) => {
+                self.user_of(users, token)?.map_or(Who::Nobody(AuthError::BadToken), Who::User)
+            }
             (_, Channel::Tunnel { .. }, _) => through.take().map_or(not_admitted, Who::Client),
             (None, Channel::Tls(Some(certificate)), Some(users)) => {
                 users.user(&certificate.name)?.map_or(Who::Nobody(AuthError::Denied), Who::User)
@@ -214,6 +219,23 @@ impl Shared {
         Ok(Caller { who, through, auth_revision: mark.revision, credentials: credentials.clone() })
     }
 
+    /// Returns the user who has logged in with `token`, or `None` if the token is invalid or has expired.
+    fn user_of(&self, users: &AuthView, token: &SentToken) -> Result<Option<User>, Refusal> {
+        let Some((user, login)) = user_token::verify(users, &token.bytes)? else { return Ok(None) };
+        if token.accepted.get().is_none() && !self.used_logins.accept(login, self.api.access.now_ms()) {
+            return Ok(None);
+        }
+        token.accepted.get_or_init(|| login);
+        Ok(Some(user))
+    }
+
+    /// Counts a message on an open stream, such as a lease's renewal, as a use of the stream's login.
+    pub(crate) fn extend_login(&self, credentials: &Credentials) {
+        if let Some(login) = credentials.token.as_ref().and_then(|token| token.accepted.get()) {
+            self.used_logins.accept(*login, self.api.access.now_ms());
+        }
+    }
+
     /// Returns a future that completes once the request's token is revoked, if it is a node token or a client token. For a
     /// user's token, or without a token, the future never completes. Streams check users' tokens themselves, whenever users or
     /// roles change.
@@ -221,10 +243,11 @@ impl Shared {
         let access = self.api.access.clone();
         let mut conditions = self.conditions();
         let token = credentials.token.clone();
-        let token = token.filter(|token| access.is_node_token(token) || looks_like_client_token(token));
+        let token =
+            token.filter(|token| access.is_node_token(&token.bytes) || looks_like_client_token(&token.bytes));
         async move {
             let Some(token) = token else { return std::future::pending().await };
-            while access.is_node_token(&token) || access.client_with_token(&token).is_some() {
+            while access.is_node_token(&token.bytes) || access.client_with_token(&token.bytes).is_some() {
                 conditions.changed().await;
             }
         }

@@ -1,8 +1,8 @@
 //! Issues and checks the tokens that users get when they log in.
 //!
 //! A token has three parts in hexadecimal, separated by dots: the time of the login, the user's name, and a MAC of both. All
-//! members share the MAC's key, so any member can check a token. A token expires after a day, or when its user is deleted or
-//! gets a new password.
+//! members share the MAC's key, so any member can check a token. A token ends when its user is deleted or gets a new
+//! password. [`super::used_logins`] decides when it expires.
 //!
 //! # Invariants
 //! Every data directory contains the key, so the key alone must not be enough to forge a token. The MAC therefore also covers
@@ -14,8 +14,13 @@ use aspen_store::mvcc::auth::AuthView;
 use aspen_store::mvcc::error::StateError;
 use data_encoding::HEXLOWER;
 
-/// Lifetime of a token. A client logs in again when its token has expired.
-const TOKEN_TTL_MS: u64 = 24 * 60 * 60 * 1_000;
+/// The login that a verified token stands for.
+#[derive(Clone, Copy)]
+pub(super) struct Login {
+    /// The first half of the token's MAC. It identifies the login, but is not enough to rebuild the token.
+    pub(super) id: [u8; 16],
+    pub(super) issued_at_ms: u64,
+}
 
 /// Creates a token for a user. `issued_at_ms` is the cluster's time and not this node's, because any member may check the token.
 pub(crate) fn issue(key: &[u8], user: &User, issued_at_ms: u64) -> String {
@@ -24,8 +29,8 @@ pub(crate) fn issue(key: &[u8], user: &User, issued_at_ms: u64) -> String {
     parts.map(|part| HEXLOWER.encode(part)).join(".")
 }
 
-/// Verifies `token` and returns its user. Returns `None` if the token is invalid, or had expired at `arrived_at_ms`.
-pub(crate) fn user_of(view: &AuthView, token: &[u8], arrived_at_ms: u64) -> Result<Option<User>, StateError> {
+/// Returns the user and the login of `token`, however old it is. Returns `None` if the token is invalid.
+pub(super) fn verify(view: &AuthView, token: &[u8]) -> Result<Option<(User, Login)>, StateError> {
     let mut parts = token.split(|byte| *byte == b'.').map(|part| HEXLOWER.decode(part).ok());
     let (Some(Some(issued_at)), Some(Some(name)), Some(Some(mac)), None) =
         (parts.next(), parts.next(), parts.next(), parts.next())
@@ -40,11 +45,9 @@ pub(crate) fn user_of(view: &AuthView, token: &[u8], arrived_at_ms: u64) -> Resu
     let user = view.user(&name)?.filter(|user| !user.password.is_empty());
     let (Some(user), Some(key)) = (user, view.token_key()?) else { return Ok(None) };
     let issued_at_ms = u64::from_be_bytes(issued_at);
-    // A token is also refused if its time of issue is too far in the future. Otherwise a token from a clock that is far ahead
-    // would stay valid until that date.
-    let lives = arrived_at_ms.abs_diff(issued_at_ms) < TOKEN_TTL_MS;
+    let login = Login { id: *mac.first_chunk().expect("a MAC has 32 bytes"), issued_at_ms };
     // Comparing the MACs as `blake3::Hash` values takes constant time.
-    Ok((lives && mac_of(&key, issued_at_ms, &user) == blake3::Hash::from(mac)).then_some(user))
+    Ok((mac_of(&key, issued_at_ms, &user) == blake3::Hash::from(mac)).then_some((user, login)))
 }
 
 fn mac_of(key: &[u8], issued_at_ms: u64, user: &User) -> blake3::Hash {

@@ -51,6 +51,7 @@ pub(super) fn messages(etcd: Etcd, sender: Credentials, body: Body) -> Messages<
     let task = AbortOnDropHandle::new(tokio::spawn(async move {
         let mut reader = Reader { body, rest: Bytes::new(), own_bytes: Arc::default() };
         while let Some(message) = reader.next(&etcd, &sender).await.transpose() {
+            etcd.extend_login(&sender);
             let is_last = message.is_err();
             if waiting.feed(message.map_err(Box::new)).await.is_err() || is_last {
                 break;

@@ -167,6 +167,38 @@ async fn streams_leases_and_waiting_locks_outlive_their_token_and_end_with_their
     assert_eq!(post(node.http(), &root, "/v3/kv/range", &place).status, 401, "the token is from the future");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_login_in_use_lasts_until_a_new_password_or_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(clock) = Clock::new(dir.path(), "a_login_in_use_lasts") else { return };
+    let mut node = clock.node(1, &[]);
+    node.start_serving();
+    add_users(&node);
+    let status = |node: &Node, token: &str| {
+        post(node.http(), token, "/v3/kv/range", &json!({"key": text("a")})).status
+    };
+    let [root, renewing, idle] = ["root", "ann", "ann"].map(|name| log_in(&node, name));
+    call(&node, &renewing, "lease/grant", &json!({"ID": 1, "TTL": 600}));
+    let mut renewals = GrpcStream::open(node.http(), "etcdserverpb.Lease/LeaseKeepAlive", &renewing).await;
+    for hours in [23, 46, 69] {
+        clock.jump(hours * HOUR_S, &node);
+        assert_eq!(status(&node, &root), 200);
+        renewals.send(&LeaseKeepAliveRequest { id: 1 });
+        assert_eq!(renewals.next::<LeaseKeepAliveResponse>().await.unwrap().ttl, 600);
+    }
+    assert_eq!([status(&node, &renewing), status(&node, &idle)], [200, 401]);
+
+    println!("phase: a new password");
+    call(&node, &root, "auth/user/changepw", &json!({"name": "ann", "password": "p"}));
+    assert_eq!(status(&node, &renewing), 401);
+
+    println!("phase: a restart ends only the logins that are over a day old");
+    let young = log_in(&node, "ann");
+    assert!(node.terminate().success());
+    node.start_serving();
+    assert_eq!([status(&node, &young), status(&node, &root)], [200, 401]);
+}
+
 #[test]
 fn a_member_with_a_wrong_clock_shares_tokens_and_tickets_which_still_expire() {
     let dir = tempfile::tempdir().unwrap();
