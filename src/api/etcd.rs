@@ -9,6 +9,7 @@ mod calls;
 mod client_addr;
 mod cluster;
 mod election;
+mod ended_login;
 mod framing;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzz;
@@ -144,7 +145,12 @@ pub(crate) fn methods() -> Methods {
         )
         .keys::<_, TxnResponse, _, _>("etcdserverpb.KV/Txn", &["kv/txn"], kv::txn)
         .unary("etcdserverpb.KV/Compact", &["kv/compaction"], kv::compact)
-        .encoded_stream::<_, WatchResponse, _>("etcdserverpb.Watch/Watch", "watch", watch::watch)
+        .encoded_stream::<_, WatchResponse, _>(
+            Kind::Watches,
+            "etcdserverpb.Watch/Watch",
+            "watch",
+            watch::watch,
+        )
         .unary("etcdserverpb.Lease/LeaseGrant", &["lease/grant"], lease::grant)
         .unary("etcdserverpb.Lease/LeaseRevoke", &["lease/revoke", "kv/lease/revoke"], lease::revoke)
         .stream(Kind::Usual, "etcdserverpb.Lease/LeaseKeepAlive", &["lease/keepalive"], lease::keep_alive)

@@ -101,7 +101,7 @@ pub(crate) async fn enter<F: Future<Output = Response>>(
     let mut pending = sender.trace.begin(route, should_be_fast);
     let sent_id = RequestId::sent(request.headers());
     let is_grpc = is_grpc(request.headers());
-    let (head, body) = request.into_parts();
+    let (mut head, body) = request.into_parts();
     let refuse = |error: ApiError| {
         let of_login = is_of_etcd.then(|| refused_login::response(&error, sender, is_grpc));
         of_login.flatten().unwrap_or_else(|| error.into_response_as(is_grpc))
@@ -125,6 +125,10 @@ pub(crate) async fn enter<F: Future<Output = Response>>(
                 response.headers_mut().insert(ClusterHeader::NAME, cluster_id);
             }
             response
+        }
+        Err(ApiError::Kv(KvError::Auth(AuthError::BadToken))) if kind == Kind::Watches => {
+            head.extensions.insert(EndedLogin);
+            handler(Request::from_parts(head, body)).await
         }
         Err(ApiError::Kv(error)) if is_of_etcd && !is_grpc && error != AuthError::NotAdmitted.into() => {
             crate::refusal::refused_as_json(error.into())
@@ -332,11 +336,17 @@ pub(crate) async fn wrong_method(method: Method, uri: Uri) -> ApiError {
     ApiError::WrongMethod { path: uri.path().to_owned(), method }
 }
 
+/// Marks a watch stream that was not admitted, because its login has ended. Its handler must only cancel its watches.
+#[derive(Clone, Copy)]
+pub(crate) struct EndedLogin;
+
 /// Classifies an API method by whether it has a timeout and whether it needs credentials.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// The method has the usual request timeout.
     Usual,
+    /// Like `Usual`, for etcd's watch streams, whose handler also answers a request with an [`EndedLogin`].
+    Watches,
     /// The method has no timeout, because it waits for a lock, an election or a defragmentation.
     Waits,
     /// The method logs a user in, and returns the token that other methods require. So it needs no credentials itself.

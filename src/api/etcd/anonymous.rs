@@ -33,7 +33,7 @@ use crate::{HEALTH_CALLS_MAX_COUNT, LOGINS_MAX_COUNT};
 
 /// Maximum length of a request without credentials. It fits a login with a name and a password of a kilobyte, even if every
 /// character is escaped.
-const ANONYMOUS_MAX_BYTES: usize = 16 * 1024;
+pub(super) const ANONYMOUS_MAX_BYTES: usize = 16 * 1024;
 
 pub(super) async fn grpc(
     etcd: Etcd,
@@ -117,7 +117,7 @@ async fn receive(
     }
 }
 
-async fn read(etcd: &Etcd, sender: &Credentials, body: &mut Body) -> Result<Bytes, ApiError> {
+pub(super) async fn read(etcd: &Etcd, sender: &Credentials, body: &mut Body) -> Result<Bytes, ApiError> {
     let mut bytes = Bytes::new();
     let mut charge = None;
     while read_more(body, &mut bytes).await? {

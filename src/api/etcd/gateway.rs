@@ -37,7 +37,7 @@ const FIRST_MESSAGE_WAIT_MS: u64 = limits::REQUEST_TIMEOUT_MS + 1_000;
 /// blocking thread. An operation's empty response grows about this much, and so does the work to encode it.
 const TXN_JSON_FACTOR: usize = 8;
 
-const JSON: [(header::HeaderName, &str); 1] = [(header::CONTENT_TYPE, "application/json")];
+pub(super) const JSON: [(header::HeaderName, &str); 1] = [(header::CONTENT_TYPE, "application/json")];
 
 pub(super) async fn serve(
     etcd: Etcd,

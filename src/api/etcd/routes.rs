@@ -17,11 +17,11 @@ use super::framing::{Framed, Messages};
 use super::guard::guarded;
 use super::method::{Answered, Handler, Method};
 use super::outgoing::Outgoing;
-use super::{Caller, Credentials, Etcd, anonymous, gateway, grpc};
+use super::{Caller, Credentials, Etcd, anonymous, ended_login, gateway, grpc};
 use crate::admission::elements::Shape;
 use crate::admission::open::Priority;
 use crate::metrics::grpc::MethodMetrics;
-use crate::middleware::Kind;
+use crate::middleware::{EndedLogin, Kind};
 use crate::refusal::Refusal;
 
 /// Longest response that needs no memory reservation, for methods added with `Methods::unary`. For a longer one, memory is
@@ -61,8 +61,13 @@ impl Route {
     pub(crate) async fn serve(&self, etcd: Etcd, sender: &Credentials, request: Request) -> Response {
         let method = &self.method;
         let is_anonymous = matches!(method.kind, Kind::LogsIn | Kind::Probes);
+        let has_ended_login = request.extensions().get::<EndedLogin>().is_some();
         // Box the futures of all calls except unary gRPC. Otherwise they would enlarge this function's future for every put and get.
         match (self.encoding, &method.handler) {
+            (Encoding::Grpc, _) if has_ended_login => ended_login::grpc(&etcd, sender, request.into_body()),
+            (Encoding::Json, _) if has_ended_login => {
+                ended_login::json(&etcd, sender, request.into_body()).boxed().await
+            }
             (Encoding::Grpc, _) if is_anonymous => {
                 anonymous::grpc(etcd, method, sender, request).boxed().await
             }
@@ -173,6 +178,7 @@ impl Methods {
     /// Like `stream`, but the handler encodes its responses itself. `A` only names their protobuf type.
     pub(super) fn encoded_stream<Q: EtcdMessage, A: EtcdMessage, R>(
         self,
+        kind: Kind,
         name: &str,
         path: &str,
         call: fn(Etcd, Caller, Messages<Q>) -> R,
@@ -183,7 +189,7 @@ impl Methods {
         let call = move |etcd, caller, requests: Messages<Bytes>| {
             call(etcd, caller, requests.map(|message| decode(message?)).boxed()).boxed()
         };
-        self.add(name, &[path], method::<Q, A>(Kind::Usual, Handler::Streaming(Box::new(call))))
+        self.add(name, &[path], method::<Q, A>(kind, Handler::Streaming(Box::new(call))))
     }
 
     fn add(mut self, name: &str, paths: &[&str], method: Method) -> Self {

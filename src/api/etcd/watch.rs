@@ -14,7 +14,7 @@ use std::time::Duration;
 use aspen_model::messages::etcdserverpb::watch_create_request::FilterType;
 use aspen_model::messages::etcdserverpb::watch_request::RequestUnion;
 use aspen_model::messages::etcdserverpb::{
-    WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+    ResponseHeader, WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use aspen_model::{AuthError, Event, KeyRange, Revision};
 use aspen_store::state::watch::{ChunkError, Chunks, LargeRevision, Notification, WatchStream, Watched};
@@ -109,6 +109,17 @@ pub(super) async fn watch(
     Ok(responses.boxed())
 }
 
+/// The response to a request for a watch that is not created.
+pub(super) fn refused_creation(header: Option<ResponseHeader>, cancel_reason: String) -> WatchResponse {
+    WatchResponse { header, watch_id: -1, created: true, canceled: true, cancel_reason, ..Default::default() }
+}
+
+/// Formats a denial like Go's gRPC errors, because etcd's Go client parses the error back out of the cancel reason.
+pub(super) fn cancel_reason(denied: Refusal) -> String {
+    let denied = Status::from(denied);
+    format!("rpc error: code = {:?} desc = {}", denied.code(), denied.message())
+}
+
 impl Session {
     /// Returns the next response. Returns `None` once the client has closed its side of the stream and no watches are left.
     async fn next(&mut self) -> Result<Option<Outgoing>, Refusal> {
@@ -166,8 +177,7 @@ impl Session {
         let range = KeyRange { key, range_end: Bytes::copy_from_slice(&create.range_end) };
         self.check_permissions()?;
         if let Some(cancel_reason) = self.refusal(&create, &range) {
-            let refused = WatchResponse { watch_id: -1, created: true, canceled: true, ..Default::default() };
-            self.send(WatchResponse { header: self.etcd.header_now()?, cancel_reason, ..refused });
+            self.send(refused_creation(self.etcd.header_now()?, cancel_reason));
             return Ok(());
         }
         // If there is no memory for the watch, end the whole stream: the client then resumes its watches on any member.
@@ -204,9 +214,7 @@ impl Session {
     fn refusal(&self, create: &WatchCreateRequest, range: &KeyRange) -> Option<String> {
         let reason = if let Err(denied) = self.etcd.ensure_may_read(&self.caller, range) {
             self.caller.trace().count_denial(&denied);
-            // Use the format of Go's gRPC errors, because etcd's Go client parses the error back out of the cancel reason.
-            let denied = Status::from(denied);
-            format!("rpc error: code = {:?} desc = {}", denied.code(), denied.message())
+            cancel_reason(denied)
         } else if create.start_revision < 0 {
             "etcdserver: mvcc: required revision has been compacted".to_owned()
         } else if range.is_empty() {

@@ -2,6 +2,10 @@
 
 use std::path::Path;
 
+use aspen_model::messages::etcdserverpb::watch_request::RequestUnion;
+use aspen_model::messages::etcdserverpb::{
+    ResponseHeader, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+};
 use bytes::Bytes;
 use data_encoding::BASE64;
 use http_body_util::{BodyExt, Full};
@@ -12,6 +16,7 @@ use serde_json::json;
 
 use super::write_secret;
 use crate::support::bearer::{begin, post, read_until, text};
+use crate::support::grpc_stream::GrpcStream;
 use crate::support::http::request;
 use crate::support::node::Node;
 use crate::support::tunnel::aspen;
@@ -118,6 +123,53 @@ async fn a_missing_or_ended_login_gets_the_code_and_text_of_etcd() {
     post(node.http(), TOKEN, "/v3/auth/user/changepw", &json!({"name": "root", "password": "s"})).ok();
     read_until(&mut watch, ENDED.2);
     assert_refused(&node, token, ENDED).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_with_an_ended_login_is_cancelled_and_learns_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = start(dir.path());
+    enable_auth(&node);
+    let login = node.post("/v3/auth/authenticate", &json!({"name": "root", "password": "r"})).ok();
+    let token = login["token"].as_str().unwrap();
+    post(node.http(), TOKEN, "/v3/auth/user/changepw", &json!({"name": "root", "password": "s"})).ok();
+    let cancelled = WatchResponse {
+        header: Some(ResponseHeader::default()),
+        watch_id: -1,
+        created: true,
+        canceled: true,
+        cancel_reason: format!("rpc error: code = Unauthenticated desc = {}", ENDED.2),
+        ..WatchResponse::default()
+    };
+    let create = |key_bytes: usize| {
+        let create = WatchCreateRequest { key: vec![b'k'; key_bytes].into(), ..Default::default() };
+        WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
+    };
+    let mut stream = GrpcStream::open(node.http(), "etcdserverpb.Watch/Watch", token).await;
+    for _ in 0..2 {
+        stream.send(&WatchRequest {
+            request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})),
+        });
+        stream.send(&create(1));
+        assert_eq!(stream.next::<WatchResponse>().await.unwrap(), cancelled);
+    }
+
+    println!("phase: Java's client ends its stream, and must get no error");
+    let create_k = b"\0\0\0\0\x05\x0a\x03\x0a\x01k";
+    assert_eq!(grpc(&node, token, "Watch/Watch", create_k).await["grpc-status"], "0");
+
+    println!("phase: the gateway");
+    let body = json!({"create_request": {"key": text("a")}});
+    let answer = read_until(&mut begin(node.http(), token, "POST", "/v3/watch", &body), "\r\n0\r\n");
+    for part in ["200 OK", r#""canceled":true"#, r#""header":{}"#, &cancelled.cancel_reason] {
+        assert!(answer.contains(part), "{answer}");
+    }
+
+    println!("phase: such a stream is limited in size and time");
+    let mut long = GrpcStream::open(node.http(), "etcdserverpb.Watch/Watch", token).await;
+    long.send(&create(20_000));
+    assert_eq!(long.next::<WatchResponse>().await, Err(ENDED.1.to_string()));
+    assert_eq!(stream.next::<WatchResponse>().await, Err(ENDED.1.to_string()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
