@@ -92,9 +92,19 @@ fn cluster_in_header(path: &Path) -> Option<ClusterId> {
     }
 }
 
-/// Deletes the cluster's oldest backups in the directory of the new backup `stored`, so that `keep` backups remain, including
-/// `stored`. Backups that are newer than `stored` are neither counted nor deleted. Returns how many were deleted.
-pub async fn apply(stored: &Destination, cluster_id: ClusterId, keep: u32) -> Result<usize, StorageError> {
+/// Which backups remain. Both numbers include the new backup.
+#[derive(Clone, Copy, Debug)]
+pub struct Keep {
+    /// This many of the newest backups remain.
+    pub count: u32,
+    /// The last backup of each of this many days remains too. Only days that have backups count, so that neither an
+    /// outage nor a jump of the clock makes all backups expire.
+    pub days: u32,
+}
+
+/// Deletes the cluster's backups in the directory of the new backup `stored`, except those that `keep` keeps. Backups
+/// that are newer than `stored` are neither counted nor deleted. Returns how many were deleted.
+pub async fn apply(stored: &Destination, cluster_id: ClusterId, keep: Keep) -> Result<usize, StorageError> {
     let (directory, name) = stored.split();
     let new = Name::parse(&name).expect("the new backup has a generated name");
     let names = list(&directory).await?.into_iter().map(|(name, _)| name);
@@ -125,15 +135,24 @@ pub async fn delete(
 }
 
 /// Returns the backups to delete. `names` are all backups in the directory, the oldest first.
-fn expired(names: impl Iterator<Item = Name>, new: &Name, cluster_id: ClusterId, keep: u32) -> Vec<Name> {
+fn expired(names: impl Iterator<Item = Name>, new: &Name, cluster_id: ClusterId, keep: Keep) -> Vec<Name> {
     let mut older: Vec<_> =
         names.filter(|name| name.cluster_id == Some(cluster_id) && name.time < new.time).collect();
-    older.truncate((older.len() + 1).saturating_sub(keep as usize));
+    let days = older.chunk_by(|one, next| one.time.date() == next.time.date());
+    let last_of_days = days.filter_map(<[Name]>::last).filter(|name| name.time.date() < new.time.date());
+    let saved: Vec<_> = last_of_days.rev().take(keep.days.saturating_sub(1) as usize).cloned().collect();
+    older.truncate((older.len() + 1).saturating_sub(keep.count as usize));
+    older.retain(|name| !saved.contains(name));
     older
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
+    use rand::rngs::StdRng;
+    use rand::{RngExt, SeedableRng};
+
     use super::*;
 
     const ID: &str = "7ab6271e-ca92-46c2-865a-39464a5ce2dd";
@@ -157,11 +176,37 @@ mod tests {
     }
 
     #[test]
+    fn any_schedule_keeps_its_days_and_all_that_the_count_keeps() {
+        let id = ID.parse().unwrap();
+        for seed in 0..50 {
+            let mut random = StdRng::seed_from_u64(seed);
+            let keep = Keep { count: random.random_range(1..9), days: random.random_range(1..9) };
+            let mut stored = Vec::<Name>::new();
+            let mut days = BTreeSet::new();
+            let mut time_ms = 0;
+            for _ in 0..100 {
+                time_ms += [1, 1, 60, 24 * 60, 100 * 24 * 60][random.random_range(0..5)] * 60_000;
+                let new = Name::parse(&Name::format(time_ms, id, false)).unwrap();
+                let by_count = expired(stored.iter().cloned(), &new, id, Keep { days: 0, ..keep });
+                let deleted = expired(stored.iter().cloned(), &new, id, keep);
+                assert!(deleted.iter().all(|name| by_count.contains(name)), "seed {seed}");
+                stored.retain(|name| !deleted.contains(name));
+                days.insert(new.time.date());
+                stored.push(new);
+                for day in days.iter().rev().take(keep.days as usize) {
+                    assert!(stored.iter().any(|name| name.time.date() == *day), "seed {seed}");
+                }
+                assert!(stored.len() < (keep.count + keep.days) as usize, "seed {seed}");
+            }
+        }
+    }
+
+    #[test]
     fn only_older_backups_of_the_same_cluster_expire() {
         let (own, other) = (ID.parse().unwrap(), ID.replace('7', "8").parse().unwrap());
         let name = |time_ms, id| Name::parse(&Name::format(time_ms, id, false)).unwrap();
         let all = [name(1, other), name(2, own), name(3, own), name(4, other), name(5, own), name(6, own)];
-        let with = |keep| expired(all.iter().cloned(), &name(5, own), own, keep);
+        let with = |count| expired(all.iter().cloned(), &name(5, own), own, Keep { count, days: 0 });
         assert_eq!(with(1), [name(2, own), name(3, own)]);
         assert_eq!(with(2), [name(2, own)]);
         assert_eq!((with(3), with(u32::MAX)), (vec![], vec![]));

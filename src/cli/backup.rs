@@ -18,7 +18,7 @@ use aspen_backup::download::{download, report};
 use aspen_backup::encryption::Recipients;
 use aspen_backup::error::storage::StorageError;
 use aspen_backup::reader::Whole;
-use aspen_backup::retention::{self, Name};
+use aspen_backup::retention::{self, Keep, Name};
 use aspen_client::{BackupBody, BackupFormat, ClientError, KvClient};
 use aspen_model::clock::now_ms;
 use aspen_model::{ClusterId, Revision};
@@ -126,8 +126,9 @@ pub(super) async fn run(
         return printed.map(|()| Exit::Done);
     }
     let cluster_id = verified.header.origin.cluster_id;
+    let keep = args.keep.map(|count| Keep { count, days: args.keep_daily.unwrap_or(0) });
     let deleted = tokio::select! {
-        deleted = report_and_prune(client, terminal, &destination, cluster_id, args.keep) => deleted?,
+        deleted = report_and_prune(client, terminal, &destination, cluster_id, keep) => deleted?,
         _ = stop => return Err(StorageError::Retention(Box::new(StorageError::Interrupted)).into()),
     };
     if deleted > 0 && !terminal.is_json() {
@@ -209,14 +210,14 @@ async fn store(
     Ok(verified)
 }
 
-/// Notifies the cluster that a backup was stored. Then, if `keep` is given, deletes the cluster's older backups so that `keep`
-/// backups remain. Returns how many it deleted.
+/// Notifies the cluster that a backup was stored. Then, if `keep` is given, deletes the cluster's older backups that it does not
+/// keep. Returns how many it deleted.
 async fn report_and_prune(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
     stored: &Destination,
     cluster_id: Option<ClusterId>,
-    keep: Option<u32>,
+    keep: Option<Keep>,
 ) -> Result<usize, CliError> {
     if let Some(warning) = report(client, stored).await {
         terminal.note(&warning);

@@ -42,6 +42,10 @@ pub struct BackupArgs {
     /// --follow, it counts chains
     #[arg(long, value_name = "COUNT", conflicts_with_all = ["check", "list"], value_parser = value_parser!(u32).range(1..))]
     pub keep: Option<u32>,
+    /// With --keep, also keep the last backup of each of the last DAYS days (in UTC) that have backups
+    #[arg(long, value_name = "DAYS", value_parser = value_parser!(u32).range(1..))]
+    #[arg(requires = "keep", conflicts_with_all = ["check", "list", "follow", "identity", "at", "rev"])]
+    pub keep_daily: Option<u32>,
     /// Back up the keys of this revision
     #[arg(long, value_name = "REVISION", conflicts_with_all = ["check", "list", "keep"], value_parser = value_parser!(u64).range(1..))]
     pub rev: Option<u64>,
