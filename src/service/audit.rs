@@ -1,14 +1,14 @@
 //! Writes and reads the cluster's replicated audit log.
 //!
 //! An operation is recorded twice: before it begins, and again with its outcome. So it appears in the audit log even if this
-//! node dies or leaves the cluster in between.
+//! node dies or leaves the cluster in between. Routine backups are recorded only with their outcomes.
 //!
 //! An operation is never refused because its record cannot be written: operators must be able to act on a cluster in trouble.
 //! Every record also goes to this node's local log output.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use aspen_model::request::Op;
@@ -18,6 +18,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 pub use crate::audit_line::log;
+use crate::audit_series::Routines;
 use crate::replica::Replica;
 use crate::routing::replicated_state::ReplicatedState;
 use crate::{deadline, unreadable};
@@ -40,9 +41,12 @@ const BACKUP_AHEAD_MAX_MS: u64 = 60 * 60 * 1_000;
 /// The action name in the audit record that `aspen-node recover` writes.
 const RECOVERY_ACTION: &str = "recover";
 
+/// The actions of backups begin with this word. Only they can become routine, because they change nothing.
+const BACKUP_ACTION: &str = "backup";
+
 /// Each node records at most one catalog read per user in this interval. The catalog is the leases, users, roles and clients. A
-/// continuous backup (a backup chain) reads it every few seconds, and recording each read would push all other records out of
-/// the audit log.
+/// continuous backup (a backup chain) reads it every few seconds, and recording each read would make an idle cluster write
+/// all the time.
 const CATALOG_RECORD_INTERVAL_S: u64 = 6 * 60 * 60;
 
 /// The cluster's audit log. Clones share it.
@@ -51,6 +55,7 @@ pub struct AuditLog {
     replica: Arc<Replica>,
     state: Arc<ReplicatedState>,
     pending: Arc<Semaphore>,
+    routines: Arc<Mutex<Routines>>,
     /// Maps each user to when the user's last catalog read was recorded, to limit such records to one per
     /// `CATALOG_RECORD_INTERVAL_S`. The catalog is the leases, users, roles and clients.
     catalog_readers: Arc<Mutex<BTreeMap<String, Instant>>>,
@@ -65,6 +70,7 @@ impl AuditLog {
             replica: state.replica.clone(),
             state,
             pending: Arc::new(Semaphore::new(PENDING_MAX_COUNT)),
+            routines: Arc::default(),
             catalog_readers: Arc::default(),
             last_backup_ms: Arc::default(),
         }
@@ -83,13 +89,17 @@ impl AuditLog {
     ) -> Result<T, E> {
         let record = self.replica.audit_record(user, action, detail);
         log(&record);
-        self.try_record(&record).await;
+        let is_routine = self.count_routine(&record);
+        if !is_routine {
+            self.try_record(&record).await;
+        }
         let result = operation.await;
         let record = match &result {
             Ok(_) => record.done(),
             Err(error) => record.failed(error),
         };
         log(&record);
+        let record = if is_routine { self.routines().share(&record) } else { record };
         if !self.try_record(&record).await {
             self.record_later(record);
         }
@@ -98,9 +108,23 @@ impl AuditLog {
 
     /// Writes an audit record for an event that has already happened. Returns without waiting for the record to be committed.
     pub fn note(&self, user: &str, action: &str, detail: &str) {
+        self.record_later(self.log_event(user, action, detail));
+    }
+
+    /// Writes an event that has already happened to this node's log output, and returns the record for the audit log.
+    fn log_event(&self, user: &str, action: &str, detail: &str) -> AuditRecord {
         let record = self.replica.audit_record(user, action, detail).done();
         log(&record);
-        self.record_later(record);
+        if self.count_routine(&record) { self.routines().share(&record) } else { record }
+    }
+
+    /// Counts an operation, and returns whether it is a routine part of backups.
+    fn count_routine(&self, record: &AuditRecord) -> bool {
+        record.action.starts_with(BACKUP_ACTION) && self.routines().count(record)
+    }
+
+    fn routines(&self) -> MutexGuard<'_, Routines> {
+        self.routines.lock().expect("no holder panics")
     }
 
     /// Records that a user has read the catalog (leases, users, roles and clients), which includes password hashes. Does nothing
@@ -119,9 +143,7 @@ impl AuditLog {
     /// # Errors
     /// If the cluster cannot write.
     pub async fn note_backup(&self, user: &str, location: &str) -> Result<(), KvError> {
-        let action = AuditRecord::BACKUP_STORED;
-        let record = self.replica.audit_record(user, action, location).done();
-        log(&record);
+        let record = self.log_event(user, AuditRecord::BACKUP_STORED, location);
         self.record(record, limits::REQUEST_TIMEOUT_MS).await
     }
 

@@ -17,6 +17,7 @@
 pub mod actor;
 pub mod audit;
 mod audit_line;
+mod audit_series;
 mod coalesce;
 pub mod doctor;
 pub mod forwarded;

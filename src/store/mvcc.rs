@@ -1,7 +1,7 @@
 //! The state's tables and row formats, and reads of keys at any revision that has not been compacted.
 
 pub(crate) mod admissions;
-pub(crate) mod audit;
+pub mod audit;
 pub mod auth;
 pub(crate) mod check;
 pub mod encoding;

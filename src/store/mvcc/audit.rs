@@ -4,7 +4,7 @@
 //!
 //! There are at most `RECORDS_MAX_COUNT` rows. Once a record has the outcome of its operation, it is never overwritten.
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 use std::ops::{Bound, RangeInclusive};
 
 use aspen_model::AuditRecord;
@@ -23,6 +23,35 @@ pub(crate) const RECORDS_MAX_COUNT: u64 = 10_000;
 const COUNT: &[u8] = b"audit";
 const PREFIX: &[u8] = b"audit/";
 const RECORDS: RowBounds<'static> = (Bound::Included(PREFIX), Bound::Excluded(b"audit0"));
+
+/// The operations that share a record all happen within this time after the first.
+pub const SERIES_MAX_MS: u64 = 24 * 60 * 60 * 1_000;
+
+/// Returns the record that `count` operations share, of which `first` and `last` are the usual records.
+///
+/// It has the key of `first` and no outcome, so every release lets the next operation overwrite it. Its detail is
+/// `COUNT\tTIME_MS\tOUTCOME\tDETAIL`, with the fields of `last`, and must stay stable. No other detail has a tab.
+pub fn series(first: &AuditRecord, last: &AuditRecord, count: u64) -> AuditRecord {
+    let detail = format!("{count}\t{}\t{}\t{}", last.at_ms, last.outcome, last.detail);
+    AuditRecord { detail, outcome: String::new(), ..first.clone() }
+}
+
+/// If `record` is shared by a series of operations, returns the record of the last one, with their number.
+fn last_of_series(record: &AuditRecord) -> Option<AuditRecord> {
+    let [count, at_ms, outcome, detail] = record.detail.split('\t').collect::<Vec<_>>()[..] else {
+        return None;
+    };
+    let detail = match count {
+        "1" => detail.to_owned(),
+        _ => format!("{detail} (the last of {count})").trim_start().to_owned(),
+    };
+    Some(AuditRecord { at_ms: at_ms.parse().ok()?, outcome: outcome.to_owned(), detail, ..record.clone() })
+}
+
+fn decode(key: &[u8], stored: &[u8]) -> Result<AuditRecord, StateError> {
+    let record: AuditRecord = verify_and_decode_message(Table::Meta, key, stored)?;
+    Ok(last_of_series(&record).unwrap_or(record))
+}
 
 /// Adds `record` to the audit log, and removes the oldest record if the log is full. An existing record with the same time and
 /// ID is overwritten only if it has no outcome yet.
@@ -50,14 +79,17 @@ fn make_room(tables: &mut TableWriter) -> Result<(), StateError> {
 
 /// Returns the newest `count` audit records, ordered from oldest to newest.
 pub(crate) fn newest(tables: &Tables, count: usize) -> Result<Vec<AuditRecord>, StateError> {
-    let mut rows = VecDeque::new();
+    // A shared record is stored under the time of its first operation, but is shown at the time of its last.
+    let mut records = BTreeMap::new();
     for row in tables.rows(Table::Meta, RECORDS)? {
-        rows.push_back(row?);
-        if rows.len() > count {
-            rows.pop_front();
+        let (key, stored) = row?;
+        let record = decode(&key, &stored)?;
+        records.insert((record.at_ms, record.id), record);
+        if records.len() > count {
+            records.pop_first();
         }
     }
-    rows.iter().map(|(key, sealed)| verify_and_decode_message(Table::Meta, key, sealed)).collect()
+    Ok(records.into_values().collect())
 }
 
 /// Returns the time of the newest audit record for `action` within `times_ms`, if there is one.
@@ -66,13 +98,13 @@ pub(crate) fn last_time_ms(
     action: &str,
     times_ms: RangeInclusive<u64>,
 ) -> Result<Option<u64>, StateError> {
-    let first = [PREFIX, &times_ms.start().to_be_bytes()].concat();
+    let first = [PREFIX, &times_ms.start().saturating_sub(SERIES_MAX_MS).to_be_bytes()].concat();
     let mut last = None;
     for row in tables.rows(Table::Meta, (Bound::Included(&first[..]), RECORDS.1))? {
         let (key, sealed) = row?;
-        let record: AuditRecord = verify_and_decode_message(Table::Meta, &key, &sealed)?;
+        let record = decode(&key, &sealed)?;
         if record.action == action && times_ms.contains(&record.at_ms) {
-            last = Some(record.at_ms);
+            last = last.max(Some(record.at_ms));
         }
     }
     Ok(last)

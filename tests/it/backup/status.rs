@@ -37,3 +37,31 @@ async fn every_member_shows_the_last_backup_and_the_latest_report_of_a_chain() {
     third.start_serving();
     await_status(third, "(5 hours ago)");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn frequent_backups_share_audit_records_and_the_last_one_keeps_its_time() {
+    let mut cluster = Cluster::start(1, &[]).await;
+    let node = &mut cluster.nodes[0];
+    for number in 1..=15 {
+        node.aspen(&format!("backup {}", node.dir.with_extension(format!("n{number}")).display()));
+        if number == 14 {
+            node.aspen("ticket new");
+        }
+    }
+    let audit = node.get("/audit").ok();
+    let records = audit["records"].as_array().unwrap();
+    for action in ["backup", "backup stored"] {
+        assert_eq!(records.iter().filter(|record| record["action"] == action).count(), 11, "{audit}");
+    }
+    let last = records.last().unwrap();
+    assert!(last["detail"].as_str().unwrap().ends_with(".n15 (the last of 5)"), "{audit}");
+    assert_eq!(last["outcome"], "done");
+    let await_time = |node: &Node| {
+        let is_shown = || node.get("/doctor").ok()["backups"]["last_backup_ms"] == last["at_ms"];
+        wait_until("the last backup's time is shown", is_shown);
+    };
+    await_time(node);
+    node.kill();
+    node.start_serving();
+    await_time(node);
+}
