@@ -3,19 +3,17 @@
 use crate::chain;
 use crate::destination::Destination;
 use crate::partial::{self, PARTIAL};
-use crate::retention::{Name, PREFIX};
+use crate::retention::Name;
 
 /// Removes the incomplete files that killed backups have left in a local directory. Does nothing for S3. A failure must not
 /// prevent the next backup, so it is ignored.
 pub async fn remove(directory: &Destination) {
     let Destination::File(path) = directory else { return };
-    let remove = |name: &str, _| {
+    let remove = |name: &str| {
         if name.strip_suffix(PARTIAL).is_some_and(|name| Name::parse(name).is_some() || chain::is_name(name))
         {
             partial::remove_if_abandoned(&path.join(name)).ok();
         }
     };
-    for prefix in [PREFIX, chain::PREFIX] {
-        directory.list(prefix, remove).await.ok();
-    }
+    directory.skim("", remove, |_| None).await.ok();
 }

@@ -18,6 +18,10 @@ use crate::error::storage::StorageError;
 /// Bytes of a file that are read at a time.
 const READ_BYTES: usize = 256 * 1024;
 
+/// A listing of a local directory yields to the runtime after this many names, because its thread may also be writing a
+/// backup chain.
+const YIELD_NAMES_COUNT: usize = 1_024;
+
 /// The location of a backup, as a local path or an S3 object. If its name ends with a slash, it is a directory of backups.
 pub enum Destination {
     File(PathBuf),
@@ -142,15 +146,55 @@ impl Destination {
         })
     }
 
-    /// Visits the name and the size of each file in this directory whose name begins with `prefix`.
-    pub async fn list(&self, prefix: &str, visit: impl FnMut(&str, u64)) -> Result<(), StorageError> {
+    /// Visits the name and the size of each file in this directory whose name begins with one of `prefixes`. They must
+    /// be sorted, and none may begin with another.
+    pub async fn list(
+        &self,
+        prefixes: &[String],
+        mut visit: impl FnMut(&str, u64),
+    ) -> Result<(), StorageError> {
+        assert!(prefixes.is_sorted(), "the prefixes are searched by bisection");
         match self {
-            Self::File(path) => list_files(path, prefix, visit).map_err(|source| StorageError::File {
-                operation: "list",
-                path: path.clone(),
-                source,
-            }),
-            Self::Object(directory) => directory.list(prefix, visit).await,
+            Self::File(path) => {
+                let visit = |name: &str, entry: &fs::DirEntry| {
+                    let before = &prefixes[..prefixes.partition_point(|prefix| prefix.as_str() <= name)];
+                    if before.last().is_some_and(|prefix| name.starts_with(prefix))
+                        && entry.file_type()?.is_file()
+                    {
+                        visit(name, entry.metadata()?.len());
+                    }
+                    Ok(())
+                };
+                visit_entries(path, visit).await
+            }
+            Self::Object(directory) => {
+                for prefix in prefixes {
+                    Box::pin(directory.list(prefix, &mut visit)).await?;
+                }
+                Ok(())
+            }
+        }
+    }
+
+    /// Visits the names in this directory that begin with `prefix`. If `skip` returns a text for a visited name, the
+    /// names that sort between the two may be left out. That saves requests on S3.
+    pub async fn skim(
+        &self,
+        prefix: &str,
+        mut visit: impl FnMut(&str),
+        skip: impl Fn(&str) -> Option<String>,
+    ) -> Result<(), StorageError> {
+        match self {
+            Self::File(path) => {
+                let visit = |name: &str, entry: &fs::DirEntry| {
+                    if name.starts_with(prefix) && entry.file_type()?.is_file() {
+                        visit(name);
+                    }
+                    Ok(())
+                };
+                visit_entries(path, visit).await
+            }
+            Self::Object(directory) => Box::pin(directory.skim(prefix, |name, _| visit(name), skip)).await,
         }
     }
 
@@ -168,14 +212,23 @@ impl Destination {
     }
 }
 
-fn list_files(directory: &Path, prefix: &str, mut visit: impl FnMut(&str, u64)) -> io::Result<()> {
-    for entry in fs::read_dir(directory)? {
-        let entry = entry?;
-        if let Some(name) = entry.file_name().to_str().filter(|name| name.starts_with(prefix))
-            && let Ok(metadata) = entry.metadata()
-            && metadata.is_file()
+/// Visits the entries of a local directory. It passes over a file that is deleted meanwhile. Any other error fails the
+/// listing, because an incomplete one must not decide what is restored or deleted.
+async fn visit_entries(
+    directory: &Path,
+    mut visit: impl FnMut(&str, &fs::DirEntry) -> io::Result<()>,
+) -> Result<(), StorageError> {
+    let failed = |source| StorageError::File { operation: "list", path: directory.to_owned(), source };
+    for (index, entry) in fs::read_dir(directory).map_err(failed)?.enumerate() {
+        let entry = entry.map_err(failed)?;
+        if let Some(name) = entry.file_name().to_str()
+            && let Err(error) = visit(name, &entry)
+            && error.kind() != ErrorKind::NotFound
         {
-            visit(name, metadata.len());
+            return Err(failed(error));
+        }
+        if (index + 1).is_multiple_of(YIELD_NAMES_COUNT) {
+            tokio::task::yield_now().await;
         }
     }
     Ok(())

@@ -39,7 +39,7 @@ pub use self::job::{Line, Settings};
 use self::tail::{End, Tail};
 use self::writer::Writer;
 use crate::abandoned;
-use crate::chain::{self, Chain};
+use crate::chain::{self, Chain, Indexed};
 use crate::destination::Output;
 use crate::error::Error;
 use crate::error::storage::StorageError;
@@ -212,7 +212,7 @@ async fn next_chain(
     let Settings { client, directory, full_every, .. } = &job.settings;
     base::discard(job, upload).await;
     abandoned::remove(directory).await;
-    let chains = chain::list(directory).await?;
+    let chains = chain::index(directory, chain::PREFIX).await?;
     let (poll, clock) = job.poll(Revision(1)).await?;
     let cluster_id = client.cluster_id().ok_or(StorageError::NoCluster)?;
     let own = || continuable(&chains, cluster_id, poll.revision);
@@ -223,10 +223,11 @@ async fn next_chain(
     let attempt = async {
         // When replacing a previous chain, join only a chain that has its seal, the file that describes its full backup. A chain
         // without a seal would have to be replaced again at once.
-        if let Some(chain) =
-            own().next().filter(|it| is_wanted(it.id) && (previous.is_none() || it.seal().is_some()))
+        if let Some(id) = own().next().filter(|id| is_wanted(*id))
+            && let chain = chain::list_one(directory, id).await?
+            && (previous.is_none() || chain.seal().is_some())
         {
-            match resume(job, chain, clock, poll.users).await {
+            match resume(job, &chain, clock, poll.users).await {
                 Err(Halt::Ended(End::Incomplete)) => {
                     report_break(job, chain.id, clock, (End::Incomplete, chain.last_restorable())).await;
                 }
@@ -237,22 +238,29 @@ async fn next_chain(
         Box::pin(base::start_chain(job, &poll, upload)).await
     };
     let result = attempt.await;
-    if matches!(&result, Err(Halt::Failed(error)) if error.is_full())
-        && let Some(chain) = own().find(|chain| job.is_sound(chain))
-    {
+    if matches!(&result, Err(Halt::Failed(error)) if error.is_full()) {
         // The backup storage is too full to start a chain. Delete the old chains that `--keep` no longer keeps, so that an
         // operator can free space by lowering `--keep`.
-        expiry::apply(job, chain.id, chain.end()).await.ok();
+        for id in own() {
+            let Ok(chain) = chain::list_one(directory, id).await else { break };
+            if job.is_sound(&chain) {
+                Box::pin(expiry::apply(job, id, chain.end())).await.ok();
+                break;
+            }
+        }
     }
     result
 }
 
 /// Returns the chains that can be continued while the cluster is at `revision`, the newest first. They are this cluster's chains
 /// that have a full backup at or below `revision`. A chain that begins at a higher revision is from before a rollback.
-fn continuable(chains: &[Chain], cluster_id: ClusterId, revision: Revision) -> impl Iterator<Item = &Chain> {
-    chains.iter().rev().filter(move |it| {
-        it.id.cluster_id == cluster_id && it.base.is_some() && it.id.base.revision <= revision
-    })
+fn continuable(
+    chains: &[Indexed],
+    cluster_id: ClusterId,
+    revision: Revision,
+) -> impl Iterator<Item = ChainId> {
+    let ids = chains.iter().rev().filter(|chain| chain.has_base).map(|chain| chain.id);
+    ids.filter(move |id| id.cluster_id == cluster_id && id.base.revision <= revision)
 }
 
 /// Continues a backup chain that is already in the directory. Polls the cluster once, stores the new changes, and then returns

@@ -22,7 +22,7 @@ use super::destination::Destination;
 use crate::error::storage::StorageError;
 
 // The fixed parts of a generated backup file name. They must stay stable, because existing backups are recognized by them.
-pub(crate) const PREFIX: &str = "aspen-";
+const PREFIX: &str = "aspen-";
 const TIME: &str = "%Y-%m-%dT%H-%M-%S%.3fZ";
 const SUFFIX: &str = ".backup";
 const ENCRYPTED_SUFFIX: &str = ".backup.age";
@@ -67,7 +67,8 @@ impl Name {
 /// The backups with generated names in a directory, the oldest first, each with its size.
 pub async fn list(directory: &Destination) -> Result<Vec<(Name, u64)>, StorageError> {
     let mut backups = Vec::new();
-    directory.list(PREFIX, |name, bytes| backups.extend(Name::parse(name).map(|name| (name, bytes)))).await?;
+    let add = |name: &str, bytes| backups.extend(Name::parse(name).map(|name| (name, bytes)));
+    directory.list(&[PREFIX.to_owned()], add).await?;
     for (name, _) in &mut backups {
         if let (None, Destination::File(path)) = (name.cluster_id, directory) {
             name.cluster_id = cluster_in_header(&path.join(&name.text));

@@ -2,6 +2,7 @@
 //! must never appear in an error or log message.
 
 mod download;
+mod list;
 mod object;
 mod put;
 mod response;

@@ -16,7 +16,7 @@ use super::directory::Directory;
 use super::listing::Chain;
 use super::name::stem;
 use super::replay::{Change, Replay};
-use super::target::Stop;
+use super::target::{Stop, Target};
 use crate::access::Access;
 use crate::error::Error;
 use crate::error::chain::{ChainError, Fault};
@@ -49,7 +49,12 @@ type Visit<'v> = &'v mut dyn FnMut(Entry<'_>) -> ControlFlow<()>;
 /// Reads the backup chains at `path`, and calls `visit` with each change that `query` selects. Returns the last revision that
 /// was read. If `visit` returns `Break`, the error is [`Error::Stopped`].
 pub fn changes(path: &Path, access: &Access, query: Query<'_>, visit: Visit<'_>) -> Result<Revision, Error> {
-    let (mut directory, mut chains) = Directory::of_one_cluster(path, access)?;
+    let (mut directory, mut chains) = Directory::of_one_cluster(
+        path,
+        access,
+        Target::Revision(query.after),
+        Target::Revision(query.through),
+    )?;
     let through = query.through.min(Chain::newest(&chains).revision);
     let stubs =
         Vec::from_iter(chains.iter().filter(|chain| chain.is_dispensable(&chains)).map(|chain| chain.id));
@@ -62,7 +67,7 @@ pub fn changes(path: &Path, access: &Access, query: Query<'_>, visit: Visit<'_>)
         // Pick the last chain that begins at or before `reached`, because it needs the fewest files. If there is none, pick the
         // first chain. The chains are ordered by their first revisions.
         let index = chains.iter().rposition(|chain| chain.id.base.revision <= listing.reached).unwrap_or(0);
-        match listing.read(&mut directory, chains.remove(index)) {
+        match listing.read(&mut directory, &chains.remove(index)) {
             // After most faults, continue with another chain. That is impossible after a fork, where two files disagree about a
             // revision, because the disputed changes have already been listed.
             Err(Error::Chain(ChainError::Broken { fault, last })) if !matches!(fault, Fault::Fork { .. }) => {
@@ -103,11 +108,12 @@ struct Listing<'q, 'v> {
 }
 
 impl Listing<'_, '_> {
-    fn read(&mut self, directory: &mut Directory, mut chain: Chain) -> Result<(), Error> {
-        let last = chain.extent().revision.min(self.query.through);
+    fn read(&mut self, directory: &mut Directory, outline: &Chain) -> Result<(), Error> {
+        let last = outline.extent().revision.min(self.query.through);
         if last <= self.reached {
             return Ok(());
         }
+        let mut chain = directory.expand(outline)?;
         if chain.id.base.revision > self.reached {
             let bar = byte_bar("backup", chain.base.map_or(0, |base| base.bytes));
             let (base, header) = BaseReader::open(directory, &chain, &bar)?;

@@ -10,6 +10,7 @@ use super::base::BaseReader;
 use super::directory::Directory;
 use super::listing::Chain;
 use super::name::stem;
+use super::outline::add_detail;
 use super::replay::Replay;
 use super::target::Stop;
 use super::timeline::{self, Hole};
@@ -48,7 +49,8 @@ pub fn check(path: &Path, access: &Access, visit: &mut dyn FnMut(&Report<'_>)) -
     let mut verified = Vec::new();
     for (index, chain) in chains.iter().enumerate() {
         let name = directory.path(&stem(chain.id)).display().to_string();
-        let (last, fault) = match verify(&mut directory, chain) {
+        let mut files = directory.expand(chain)?;
+        let (last, fault) = match verify(&mut directory, &files, Stop::end_of(chain)) {
             Ok(Replay { at, skipped_fault, catalogs, .. }) => {
                 let unmarked = catalogs.unmarked.iter();
                 checked.holes.extend(unmarked.map(|it| Hole {
@@ -73,24 +75,25 @@ pub fn check(path: &Path, access: &Access, visit: &mut dyn FnMut(&Report<'_>)) -
         };
         let report = Report { name, chain, last, fault };
         visit(&report);
-        verified.extend(last.map(|last| Chain {
-            changes: chain.changes.iter().filter(|file| last.includes(file.to)).copied().collect(),
-            ..*chain
-        }));
+        if let Some(last) = last {
+            files.changes.retain(|file| last.includes(file.to));
+            verified.push(files.outline(&[]));
+        }
         let of_cluster = restorable.entry(chain.id.cluster_id).or_default();
         *of_cluster = last.max(*of_cluster);
         if let Some(fault) = report.fault.filter(|_| !chain.is_dispensable(&chains)) {
             checked.failure = Some(ChainError::Broken { fault, last: *of_cluster }.into());
         }
     }
+    directory.request(async |stored| add_detail(stored, &mut verified, None).await)?;
     checked.holes.extend(timeline::holes(&verified));
     checked.holes.sort_by_key(|hole| hole.from.time_ms);
     Ok(checked)
 }
 
-fn verify(directory: &mut Directory, chain: &Chain) -> Result<Replay, Error> {
+fn verify(directory: &mut Directory, chain: &Chain, stop: Stop) -> Result<Replay, Error> {
     let bar = byte_bar("check", chain.base.map_or(0, |base| base.bytes));
     BaseReader::open(directory, chain, &bar)?.0.for_each(|_| Ok(()))?;
     drop(bar);
-    Replay::run(directory, chain, Stop::end_of(chain), &mut |_| Ok(()))
+    Replay::run(directory, chain, stop, &mut |_| Ok(()))
 }

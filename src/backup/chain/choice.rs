@@ -52,7 +52,7 @@ pub fn open(
         source.open()?;
         return Err(ChainError::SingleBackup { path: path.to_owned() }.into());
     }
-    let (mut directory, chains) = Directory::of_one_cluster(path, access)?;
+    let (mut directory, chains) = Directory::of_one_cluster(path, access, target, target)?;
     if target == Target::End
         && let Some(source) = newer_backup(&directory, &chains, access, notes)?
     {
@@ -212,7 +212,8 @@ fn candidates<'c>(
 
 impl Candidate<'_> {
     fn merge(&self, directory: &mut Directory, part: Part<'_>) -> Result<Merged, Error> {
-        let mut merged = Merged::new(directory, self.chain, self.stop, part)?;
+        let chain = directory.expand(self.chain)?;
+        let mut merged = Merged::new(directory, &chain, self.stop, part)?;
         if let (Some(next), Part::Everything) = (self.successor, part) {
             let (later, _) = BaseReader::open(directory, next, &ProgressBar::hidden())?;
             if !keeps_users(self.chain, next) || !protect_alike(&later.catalog(), &merged.catalog) {

@@ -9,8 +9,11 @@ use aspen_store::copies::backup::ChainId;
 use futures::{StreamExt, stream};
 use indicatif::ProgressBar;
 
+use super::index::{self, Indexed};
 use super::listing::{self, Chain};
 use super::name::{self, ChangeFile, PREFIX};
+use super::outline;
+use super::target::Target;
 use crate::access::{Access, S3Settings};
 use crate::destination::Destination;
 use crate::encryption::{HEADER_MAX_BYTES, Identities, is_encrypted};
@@ -66,43 +69,78 @@ pub(super) struct Directory {
 }
 
 impl Directory {
-    /// Opens the directory that `location` refers to, and lists its backup chains. If `location` ends in a chain name or a
-    /// prefix of one, lists only the matching chains.
-    pub(super) fn list(location: &Path, args: &Access) -> Result<(Self, Vec<Chain>), Error> {
+    /// Opens the directory that `location` refers to, and finds its backup chains. If `location` ends in a chain name or a
+    /// prefix of one, finds only the matching chains.
+    fn index(location: &Path, args: &Access) -> Result<(Self, Vec<Indexed>), Error> {
         let unknown = || ChainError::NoSuchChain { path: location.to_owned() };
         let (path, start) = split(location).ok_or_else(unknown)?;
         let identities = Identities::read(&args.identity)?;
-        let mut chains = list_blocking(&path, &args.s3)?;
-        chains.retain(|chain| name::stem(chain.id).starts_with(start));
+        let is_remote = matches!(Location::parse(&path)?, Location::Object { .. });
+        let s3 = args.s3.clone();
+        let directory =
+            Self { path, is_remote, start: start.to_owned(), s3, identities, prefetched: HashMap::new() };
+        let prefix = if start.is_empty() { PREFIX } else { start };
+        let chains = directory.request(async |stored| index::index(stored, prefix).await)?;
         if chains.is_empty() && !start.is_empty() {
             return Err(unknown().into());
         }
-        let is_remote = matches!(Location::parse(&path)?, Location::Object { .. });
-        let start = start.to_owned();
-        Ok((
-            Self { path, is_remote, start, s3: args.s3.clone(), identities, prefetched: HashMap::new() },
-            chains,
-        ))
+        Ok((directory, chains))
     }
 
-    /// Like [`Self::list`], but fails unless there is at least one chain, and all chains are of one cluster.
-    pub(super) fn of_one_cluster(location: &Path, args: &Access) -> Result<(Self, Vec<Chain>), Error> {
-        let (directory, chains) = Self::list(location, args)?;
+    /// Opens the directory, and returns the outlines of all chains that `location` refers to.
+    pub(super) fn list(location: &Path, args: &Access) -> Result<(Self, Vec<Chain>), Error> {
+        let (directory, chains) = Self::index(location, args)?;
+        let outlines = directory.request(async |stored| outline::outlines(stored, &chains, None).await)?;
+        Ok((directory, outlines))
+    }
+
+    /// Like [`Self::list`], but leaves out the chains that do not matter for the states from `first` to `last`. Fails
+    /// unless there is at least one chain, and all chains are of one cluster.
+    pub(super) fn of_one_cluster(
+        location: &Path,
+        args: &Access,
+        first: Target,
+        last: Target,
+    ) -> Result<(Self, Vec<Chain>), Error> {
+        let (directory, chains) = Self::index(location, args)?;
         let clusters: BTreeSet<_> = chains.iter().map(|chain| chain.id.cluster_id).collect();
-        let choices =
-            clusters.iter().map(|id| directory.path(&format!("{PREFIX}{id}")).display().to_string());
-        match clusters.len() {
-            0 => Err(StorageError::Directory { path: directory.path }.into()),
-            1 => Ok((directory, chains)),
-            _ => Err(ChainError::SeveralClusters { choices: choices.collect() }.into()),
+        if clusters.len() > 1 {
+            let choices =
+                clusters.iter().map(|id| directory.path(&format!("{PREFIX}{id}")).display().to_string());
+            return Err(ChainError::SeveralClusters { choices: choices.collect() }.into());
         }
+        let time_ms = if let Target::Time(time_ms) = last { Some(time_ms) } else { None };
+        let outlines = directory.request(async |stored| {
+            let relevant = index::relevant(stored, &chains, first, last).await?;
+            outline::outlines(stored, &relevant, time_ms).await
+        })?;
+        if outlines.is_empty() {
+            return Err(StorageError::Directory { path: directory.path }.into());
+        }
+        Ok((directory, outlines))
+    }
+
+    /// Returns the chain that an outline stands for.
+    pub(super) fn expand(&self, chain: &Chain) -> Result<Chain, StorageError> {
+        if !chain.has_runs() {
+            return Ok(chain.clone());
+        }
+        self.request(async |stored| outline::expand(stored, chain).await)
+    }
+
+    /// Runs `requests` on the directory, and blocks until they are done.
+    pub(super) fn request<T: Send>(
+        &self,
+        requests: impl AsyncFnOnce(&Destination) -> Result<T, StorageError> + Send,
+    ) -> Result<T, StorageError> {
+        let (path, s3) = (&self.path, &self.s3);
+        block_on(async move || requests(&Destination::new(path, s3)?.into_directory()).await)
     }
 
     /// Lists the directory's single backups (those that belong to no chain) that have generated names, the oldest first. If the
     /// location names a cluster, lists only that cluster's backups. If it names one chain, lists none.
     pub(super) fn single_backups(&self) -> Result<Vec<Name>, StorageError> {
-        let (path, s3) = (&self.path, &self.s3);
-        let all = block_on(async || retention::list(&Destination::new(path, s3)?.into_directory()).await)?;
+        let all = self.request(retention::list)?;
         let named = name::split_cluster(&self.start);
         let is_meant =
             |name: &Name| named.is_none_or(|(id, rest)| rest.is_empty() && name.cluster_id == Some(id));
@@ -112,8 +150,8 @@ impl Directory {
     /// Whether a chain has lost its newest files since it was listed. That suggests that the backup command is deleting the
     /// chain as too old (`--keep`), because it deletes the newest files first.
     pub(super) fn is_expiring(&self, chain: &Chain) -> Result<bool, StorageError> {
-        let now = list_blocking(&self.path, &self.s3)?;
-        Ok(!now.iter().any(|other| other.id == chain.id && other.extent() >= chain.extent()))
+        let now = self.request(async |stored| listing::list(stored, &[chain.id]).await)?;
+        Ok(!now.iter().any(|other| other.extent() >= chain.extent()))
     }
 
     /// Returns the path or S3 URL of the file with this name in the directory.
@@ -176,10 +214,6 @@ impl Directory {
             false => Box::new(stored),
         })
     }
-}
-
-fn list_blocking(path: &Path, s3: &S3Settings) -> Result<Vec<Chain>, StorageError> {
-    block_on(async || listing::list(&Destination::new(path, s3)?.into_directory()).await)
 }
 
 /// Runs the async function `requests` to completion, and blocks until it is done. It uses a new thread with its own Tokio

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use aspen_store::copies::backup::{ChainId, Position};
 
 use super::mark::Kind;
-use super::name::{self, Base, ChangeFile, Entry, PREFIX};
+use super::name::{self, Base, ChangeFile, Entry, Parser};
 use crate::destination::Destination;
 use crate::error::storage::StorageError;
 
@@ -28,6 +28,10 @@ pub struct Chain {
 }
 
 impl Chain {
+    pub(crate) fn without_files(id: ChainId) -> Self {
+        Self { id, base: None, changes: Vec::new() }
+    }
+
     /// Returns the newest position (revision and time) that any chain in `all` reaches. A chain without a full backup is ignored
     /// if another chain reaches about as far.
     pub(super) fn newest(all: &[Self]) -> Position {
@@ -111,6 +115,7 @@ impl Chain {
     }
 
     fn is_continuous(&self) -> bool {
+        assert!(!self.has_runs(), "an outline lacks the ends of most files");
         let ends: BTreeSet<_> = self.changes.iter().map(|file| file.to).chain([self.id.base]).collect();
         self.changes.iter().all(|file| ends.contains(&file.from))
     }
@@ -124,12 +129,12 @@ impl Chain {
     /// Returns a copy of the chain without the files whose size differs from the size that they were written with.
     #[must_use]
     pub fn without_truncated(&self) -> Self {
-        let has_size = |file: &&ChangeFile| match file.mark.kind() {
-            Kind::Seal => file.bytes > 0,
-            _ => file.mark.allows_size(file.bytes),
-        };
         let base = self.base.filter(|base| self.seal().is_none_or(|seal| seal.mark.allows_size(base.bytes)));
-        Self { id: self.id, base, changes: self.changes.iter().filter(has_size).copied().collect() }
+        Self {
+            id: self.id,
+            base,
+            changes: self.changes.iter().copied().filter(ChangeFile::has_size).collect(),
+        }
     }
 
     pub fn last_restorable(&self) -> Option<Position> {
@@ -165,46 +170,46 @@ impl Chain {
     }
 }
 
-/// The chains of all clusters in a directory, ordered by the revision of their full backups.
-pub async fn list(directory: &Destination) -> Result<Vec<Chain>, StorageError> {
-    list_named(directory, PREFIX).await
-}
-
 /// Lists one chain. If the chain was deleted, the result has no files.
 pub async fn list_one(directory: &Destination, id: ChainId) -> Result<Chain, StorageError> {
-    Ok(list_named(directory, &name::stem(id)).await?.pop().unwrap_or(Chain {
-        id,
-        base: None,
-        changes: Vec::new(),
-    }))
+    Ok(list(directory, &[id]).await?.pop().unwrap_or(Chain::without_files(id)))
 }
 
-async fn list_named(directory: &Destination, prefix: &str) -> Result<Vec<Chain>, StorageError> {
-    let first = list_once(directory, prefix).await?;
-    if first.iter().all(Chain::is_continuous) {
-        return Ok(first);
+/// Lists all files of these chains, and returns the chains in the order of their IDs. A deleted chain is left out.
+pub async fn list(directory: &Destination, ids: &[ChainId]) -> Result<Vec<Chain>, StorageError> {
+    let mut chains = list_once(directory, ids.iter().copied()).await?;
+    let with_gaps = chains.extract_if(.., |chain| !chain.is_continuous());
+    let extents: BTreeMap<_, _> = with_gaps.map(|chain| (chain.id, chain.extent())).collect();
+    if extents.is_empty() {
+        return Ok(chains);
     }
-    // List the directory again before trusting a gap. A listing can miss a file that is added while it runs, and still show the
+    // List a chain again before trusting a gap. A listing can miss a file that is added while it runs, and still show the
     // next file. The second listing has both files.
-    let mut second = list_once(directory, prefix).await?;
-    for chain in &mut second {
-        let extent = first.iter().find(|seen| seen.id == chain.id).map_or(chain.id.base, Chain::extent);
-        chain.changes.retain(|file| file.to <= extent);
+    for mut chain in list_once(directory, extents.keys().copied()).await? {
+        chain.changes.retain(|file| Some(&file.to) <= extents.get(&chain.id));
+        chains.push(chain);
     }
-    Ok(second)
+    chains.sort_by_key(|chain| chain.id);
+    Ok(chains)
 }
 
-async fn list_once(directory: &Destination, prefix: &str) -> Result<Vec<Chain>, StorageError> {
+async fn list_once(
+    directory: &Destination,
+    ids: impl Iterator<Item = ChainId>,
+) -> Result<Vec<Chain>, StorageError> {
+    let mut stems: Vec<_> = ids.map(name::stem).collect();
+    stems.sort();
+    let mut parser = Parser::default();
     let mut chains = BTreeMap::new();
     let add = |name: &str, bytes| {
-        let Some((id, entry)) = name::parse(name, bytes) else { return };
-        let chain = chains.entry(id).or_insert(Chain { id, base: None, changes: Vec::new() });
+        let Some((id, entry)) = parser.parse(name, bytes) else { return };
+        let chain = chains.entry(id).or_insert_with(|| Chain::without_files(id));
         match entry {
             Entry::Base(base) => chain.base = Some(base),
             Entry::Changes(file) => chain.changes.push(file),
         }
     };
-    directory.list(prefix, add).await?;
+    directory.list(&stems, add).await?;
     for chain in chains.values_mut() {
         chain.changes.sort_unstable();
         chain.changes.dedup();

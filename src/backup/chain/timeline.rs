@@ -18,10 +18,10 @@ use crate::error::chain::Why;
 
 /// The longest time that a change file can cover if the backup command ran without a pause. A running command stores a file at
 /// least once a minute.
-const UNPAUSED_MAX_MS: u64 = 90_000;
+pub(super) const UNPAUSED_MAX_MS: u64 = 90_000;
 
 /// How much the times that two backup commands record for one revision may differ before they count as a contradiction.
-const DISAGREEMENT_MAX_MS: u64 = 10_000;
+pub(super) const DISAGREEMENT_MAX_MS: u64 = 10_000;
 
 /// A period that one backup chain covers. It starts just after the position `from`, and includes the position `to`.
 #[derive(Clone, Copy)]
@@ -43,12 +43,16 @@ pub(super) enum Proof<'c> {
 }
 
 impl Span<'_> {
+    fn is_paused(&self) -> bool {
+        let is_run = matches!(self.proof, Proof::File(file) if file.is_run);
+        !is_run && self.to.time_ms > self.from.time_ms + UNPAUSED_MAX_MS
+    }
+
     /// Returns why the complete state cannot be restored to the times in this span, or `None` if it can.
     pub(super) fn flaw(&self) -> Option<Why> {
-        let is_paused = self.to.time_ms > self.from.time_ms + UNPAUSED_MAX_MS;
         match self.proof {
             Proof::File(file) if file.mark.kind() != Kind::Timed => Some(Why::Untimed),
-            _ if is_paused && self.contradicted_by.is_some() => Some(Why::Contradicted),
+            _ if self.is_paused() && self.contradicted_by.is_some() => Some(Why::Contradicted),
             Proof::File(file) if file.mark.users().may_differ => Some(Why::Users),
             Proof::Successor(next) if self.from != self.to && !keeps_users(self.chain, next) => {
                 Some(Why::Users)
@@ -89,6 +93,7 @@ pub(super) struct Timeline<'c>(Vec<Span<'c>>);
 impl<'c> Timeline<'c> {
     pub(super) fn new(chains: impl Iterator<Item = &'c Chain>) -> Self {
         let chains = Vec::from_iter(chains.filter(|chain| chain.base.is_some()));
+        assert!(chains.is_sorted_by_key(|chain| chain.id), "chains are listed in the order of their IDs");
         let mut spans = Vec::new();
         for &chain in &chains {
             let span = |from, to, proof| Span { chain, from, to, proof, contradicted_by: None };
@@ -99,7 +104,8 @@ impl<'c> Timeline<'c> {
             // time is reliable: an untimed or provisional file may have an end time before its last change.
             if chain.last().is_none_or(|last| matches!(last.mark.kind(), Kind::Timed | Kind::Seal)) {
                 let end = chain.end();
-                let next = chains.iter().find(|it| it.id.base.revision == end.revision && it.id.base > end);
+                let next = chains.get(chains.partition_point(|it| it.id.base <= end));
+                let next = next.filter(|it| it.id.base.revision == end.revision);
                 spans.extend(next.map(|next| span(end, next.id.base, Proof::Successor(next))));
             }
         }
@@ -111,6 +117,13 @@ impl<'c> Timeline<'c> {
     /// Returns the spans (periods that a backup chain covers) that contain `time_ms`, including spans that cannot be restored.
     pub(super) fn at(&self, time_ms: u64) -> impl Iterator<Item = &Span<'c>> {
         self.0.iter().filter(move |span| span.from.time_ms < time_ms && time_ms <= span.to.time_ms)
+    }
+
+    /// Returns the times with which other files are compared, to find out whether they contradict an unusually long span.
+    pub(super) fn pause_limits_ms(&self) -> impl Iterator<Item = u64> {
+        let pauses = self.0.iter().filter(|span| span.is_paused());
+        pauses
+            .flat_map(|span| [span.from.time_ms + DISAGREEMENT_MAX_MS, span.to.time_ms - DISAGREEMENT_MAX_MS])
     }
 
     /// For a time that cannot be restored, returns the nearest positions before and after it whose keys can be restored.

@@ -22,8 +22,9 @@ use crate::progress::Notes;
 
 /// Returns the last revision that the cluster wrote before `time_ms`, according to the backup chains at `path`.
 pub fn revision_at(path: &Path, access: &Access, time_ms: u64, notes: Notes<'_>) -> Result<Revision, Error> {
-    let (mut directory, chains) = Directory::of_one_cluster(path, access)?;
-    Target::Time(time_ms).begun(&chains)?;
+    let target = Target::Time(time_ms);
+    let (mut directory, chains) = Directory::of_one_cluster(path, access, target, target)?;
+    target.begun(&chains)?;
     Ok(resolve(&mut directory, &chains, time_ms, notes)?[0].1)
 }
 
@@ -68,7 +69,8 @@ pub(super) fn resolve<'c>(
     let Some((chain, file, error)) = failure.filter(|_| found.is_empty()) else { return Ok(found) };
     // Before reporting the faulty file, replay the chain up to its start. A wrong decryption key or an earlier fault is then
     // reported instead. So the error always names a position that can really be restored.
-    Replay::run(directory, chain, Stop::at(file.from.revision), &mut |_| Ok(()))?;
+    let chain = directory.expand(chain)?;
+    Replay::run(directory, &chain, Stop::at(file.from.revision), &mut |_| Ok(()))?;
     let fault = fault_of(&directory.path(&file.name(chain.id)), error)?;
     Err(ChainError::Broken { fault, last: Some(file.from) }.into())
 }
@@ -113,7 +115,8 @@ fn explain(directory: &Directory, chains: &[Chain], timeline: &Timeline<'_>, tim
             return Some(Fault::NoBase { chain: directory.path(&stem(chain.id)) });
         }
         let end = chain.end();
-        let after_gap = chain.changes.iter().find(|file| end.time_ms < time_ms && !end.includes(file.from));
+        let mut files = chain.changes.iter().filter(|file| !file.is_run);
+        let after_gap = files.find(|file| end.time_ms < time_ms && !end.includes(file.from));
         after_gap.map(|file| Fault::Gap { next: directory.path(&file.name(chain.id)) })
     });
     match (timeline.why(time_ms), fault) {

@@ -78,6 +78,7 @@ impl Draft {
             mark,
             is_encrypted: recipients.any(),
             bytes: content.len() as u64,
+            is_run: false,
         };
         Ok((file, content.into()))
     }

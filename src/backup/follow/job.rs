@@ -2,7 +2,7 @@
 //! chains at once, the old and the new one, while the new chain's full backup is being uploaded.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -74,6 +74,8 @@ pub(super) struct Job<'j> {
     /// The chains in which the scrub (the background check of stored files) has found a corrupt or unreadable file. They are
     /// remembered here because a directory listing does not show such a fault.
     pub(super) broken: RefCell<BTreeSet<ChainId>>,
+    /// The kept chains that a listing has shown to be intact, each with the time of that listing and its number of files.
+    pub(super) intact: RefCell<BTreeMap<ChainId, (Instant, usize)>>,
     poller: Poller,
     clock: Cell<Option<Clock>>,
     pub(super) has_stored: Cell<bool>,
@@ -87,6 +89,7 @@ impl<'j> Job<'j> {
             wants_new_chain: Cell::new(settings.new_chain),
             settings,
             broken: RefCell::default(),
+            intact: RefCell::default(),
             poller: Poller::default(),
             clock: Cell::new(None),
             has_stored: Cell::new(false),

@@ -121,7 +121,7 @@ fn check(dir: &Path, cluster: &Cluster, context: &str) -> u64 {
     }
     let current = all.iter().max_by_key(|chain| chain.end()).unwrap();
     let rule = Rule {
-        keep: Some(1),
+        keep: 1,
         full_every: Duration::ZERO,
         recipients: copy::recipients().digest(),
         is_sound: &Chain::is_intact,

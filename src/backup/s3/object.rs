@@ -1,5 +1,5 @@
 //! `Object` is a handle to one key in an S3 bucket. It signs and sends requests for that key. This file also implements the
-//! requests whose bodies fit into memory: checking for existence, deleting and listing.
+//! requests whose bodies fit into memory: checking for existence, and deleting.
 //!
 //! # Invariants
 //!
@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use reqwest::header::RANGE;
 use reqwest::{Method, RequestBuilder, Response};
-use rusty_s3::actions::ListObjectsV2;
 use rusty_s3::{Bucket, Credentials, S3Action};
 
 use super::response::{self, RESPONSE_TIMEOUT_MS};
@@ -22,9 +21,6 @@ use crate::error::storage::{Failure, StorageError};
 
 /// How long the signature of an S3 request is valid. It equals the clock skew that S3 stores allow.
 const SIGNATURE_VALID_S: u64 = 15 * 60;
-
-/// The most pages of one listing, enough for a million backups. The limit stops a listing that never ends.
-const PAGES_MAX_COUNT: usize = 1_000;
 
 struct Store {
     bucket: Bucket,
@@ -146,32 +142,5 @@ impl Object {
             }
         })
         .await
-    }
-
-    /// Visits the name and the size of each object in this directory whose name begins with `prefix`.
-    pub async fn list(&self, prefix: &str, mut visit: impl FnMut(&str, u64)) -> Result<(), StorageError> {
-        let (bucket, credentials, directory) = self.address();
-        let mut action = bucket.list_objects_v2(credentials);
-        action.with_prefix(format!("{directory}{prefix}"));
-        action.with_delimiter("/");
-        let mut next = action.clone();
-        for _ in 0..PAGES_MAX_COUNT {
-            let fetch = || async {
-                let text =
-                    response::document(self.send(self.request(&next)).await?, "ListBucketResult").await?;
-                ListObjectsV2::parse_response(&text).map_err(|error| Failure::Invalid(error.to_string()))
-            };
-            let page = self.retry("list", fetch).await?;
-            for object in &page.contents {
-                if let Some(name) = object.key.strip_prefix(directory) {
-                    visit(name, object.size.unwrap_or_default());
-                }
-            }
-            let Some(token) = page.next_continuation_token else { return Ok(()) };
-            next = action.clone();
-            next.with_continuation_token(token);
-        }
-        Err(self
-            .failed("list", Failure::Invalid(format!("the listing has more than {PAGES_MAX_COUNT} pages"))))
     }
 }

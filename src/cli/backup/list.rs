@@ -17,7 +17,8 @@ use crate::output::Terminal;
 pub(crate) async fn list(terminal: &mut Terminal<'_>, args: &BackupArgs) -> Result<Exit, CliError> {
     let directory = Destination::new(&args.file, &args.source.access().s3)?.into_directory();
     let backups = retention::list(&directory).await?;
-    let chains = chain::list(&directory).await?;
+    let index = chain::index(&directory, chain::PREFIX).await?;
+    let chains = chain::outlines(&directory, &index, None).await?;
     let holes = chain::holes(&Vec::from_iter(chains.iter().map(Chain::without_truncated)));
     let path = |name: &str| directory.join(name).path().display().to_string();
     if terminal.is_json() {

@@ -6,11 +6,12 @@ use std::path::Path;
 
 use aspen_model::{BackupOrigin, ClusterId, NodeId, Revision};
 use aspen_store::copies::backup::{BackupHeader, BackupRow, BackupWriter, ChainId};
+use futures::FutureExt;
 
 use super::Fault;
 use super::cluster::Cluster;
 use crate::chain::mark::Sum;
-use crate::chain::{self, Chain, ChangeFile};
+use crate::chain::{self, Chain, ChangeFile, Indexed};
 use crate::destination::Destination;
 use crate::encryption::Recipients;
 use crate::follow::clock::Clock;
@@ -23,8 +24,13 @@ use crate::follow::tail::Tail;
 /// Revisions in memory. As many again wait in the connection, where no compaction reaches them.
 const PENDING_MAX_COUNT: usize = 12;
 
+fn index(dir: &Path) -> Vec<Indexed> {
+    chain::index(&Destination::File(dir.to_owned()), chain::PREFIX).now_or_never().unwrap().unwrap()
+}
+
 pub(super) fn chains(dir: &Path) -> Vec<Chain> {
-    futures::FutureExt::now_or_never(chain::list(&Destination::File(dir.to_owned()))).unwrap().unwrap()
+    let ids = Vec::from_iter(index(dir).iter().map(|chain| chain.id));
+    chain::list(&Destination::File(dir.to_owned()), &ids).now_or_never().unwrap().unwrap()
 }
 
 pub(super) fn recipients() -> Recipients {
@@ -108,10 +114,8 @@ impl Copy {
 
     fn next_chain(&mut self, dir: &Path, cluster: &Cluster, poll: &Poll) {
         let (all, clock) = (chains(dir), self.clock.unwrap());
-        let tail = match continuable(&all, cluster_id(), poll.revision)
-            .next()
-            .filter(|it| Some(it.id) != self.previous)
-        {
+        let newest = continuable(&index(dir), cluster_id(), poll.revision).next();
+        let tail = match all.iter().find(|it| Some(it.id) == newest && newest != self.previous) {
             Some(chain) => Tail::resume(chain, recipients().digest(), clock, poll.users).unwrap(),
             None => {
                 let base = clock.position(poll.revision, poll.reading);
