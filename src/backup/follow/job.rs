@@ -2,7 +2,7 @@
 //! chains at once, the old and the new one, while the new chain's full backup is being uploaded.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep_until};
 use super::clock::Clock;
 use super::poll::{Poll, Poller};
 use super::tail::End;
+use crate::chain::mark::Kind;
 use crate::chain::{self, Chain, ChangeFile};
 use crate::destination::Destination;
 use crate::encryption::Recipients;
@@ -26,6 +27,9 @@ use crate::error::storage::{Cause, StorageError};
 /// succession, the pause doubles each time, up to the maximum.
 const FULL_PAUSE_MIN: Duration = Duration::from_millis(500);
 const FULL_PAUSE_MAX: Duration = Duration::from_secs(120);
+
+/// The most new files that wait for the scrub, which is about an hour of them. Older ones are left to its next pass.
+const UNVERIFIED_MAX_COUNT: usize = 1_024;
 
 /// The arguments of the command.
 pub struct Settings<'s> {
@@ -76,6 +80,8 @@ pub(super) struct Job<'j> {
     pub(super) broken: RefCell<BTreeSet<ChainId>>,
     /// The kept chains that a listing has shown to be intact, each with the time of that listing and its number of files.
     pub(super) intact: RefCell<BTreeMap<ChainId, (Instant, usize)>>,
+    /// The files that this command has stored, and that the scrub has not yet read, the oldest first.
+    pub(super) unverified: RefCell<VecDeque<(ChainId, ChangeFile)>>,
     poller: Poller,
     clock: Cell<Option<Clock>>,
     pub(super) has_stored: Cell<bool>,
@@ -90,6 +96,7 @@ impl<'j> Job<'j> {
             settings,
             broken: RefCell::default(),
             intact: RefCell::default(),
+            unverified: RefCell::default(),
             poller: Poller::default(),
             clock: Cell::new(None),
             has_stored: Cell::new(false),
@@ -133,6 +140,13 @@ impl<'j> Job<'j> {
         let (file, content) = encoded.map_err(|error| Halt::Ended(End::Unwritable(error)))?;
         self.settings.directory.join(&file.name(id)).put(content).await?;
         self.has_stored.set(true);
+        if file.mark.kind() != Kind::Seal {
+            let mut unverified = self.unverified.borrow_mut();
+            if unverified.len() == UNVERIFIED_MAX_COUNT {
+                unverified.pop_front();
+            }
+            unverified.push_back((id, file));
+        }
         Ok(file)
     }
 

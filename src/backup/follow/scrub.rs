@@ -1,13 +1,15 @@
-//! The scrub checks, in the background, that the backup chain being written can still be restored. It lists the chain's files
-//! often, and reads their content at a low rate.
+//! The scrub checks, in the background, that the backup chain being written can still be restored. It checks the full backup
+//! and each new file within seconds. It also lists and reads all files again and again, at a low rate.
 //!
 //! # Invariants
 //!
 //! - The scrub needs no decryption key, because the file names contain the sizes and checksums.
 //! - An unresponsive store never counts as a fault of the chain.
+//! - Routine listings cost the same each day, however many files the chain has.
 
-use std::cell::Cell;
-use std::collections::BTreeSet;
+use std::cell::{Cell, RefCell};
+use std::io::ErrorKind;
+use std::rc::Rc;
 use std::time::Duration;
 
 use aspen_store::copies::backup::{ChainId, Position};
@@ -18,15 +20,19 @@ use super::job::Job;
 use super::tail::End;
 use crate::chain::mark::{Kind, Sum};
 use crate::chain::{self, Chain, ChangeFile};
+use crate::destination::Destination;
 use crate::error::storage::{Failure, StorageError};
 
-/// Shortest pause between two routine listings of the chain's files. The pause grows by a millisecond for each file in the
-/// chain, because S3 charges for each thousand listed files.
-const LIST_PAUSE_MIN_MS: u64 = 10_000;
+/// Pause between two checks of the full backup and of the new files. It is also the shortest pause between two listings.
+const CHECK_PAUSE: Duration = Duration::from_secs(10);
 
-/// Longest pause between two listings of the chain's files. It is chosen so that a missing or truncated file is detected within
-/// a minute. That minute includes the listings themselves, and the repeated listing that confirms the fault.
-const LIST_PAUSE_MAX_MS: u64 = 40_000;
+/// The pause after a routine listing, for each file of the chain. That makes 432,000 names a day, or about 170 MB on S3.
+const LIST_PAUSE_PER_FILE: Duration = Duration::from_millis(200);
+
+/// A listing of a local directory reads the names of all other chains too, and a failed listing has an unknown length.
+/// So the pause after either is at least this many times as long as the listing took, up to the limit below.
+const SLOW_LIST_PAUSE_FACTOR: u32 = 100;
+const SLOW_LIST_PAUSE_MAX: Duration = Duration::from_secs(600);
 
 /// Pause before a second listing, which must confirm a fault that the first listing has shown. Some stores list a new object
 /// only after a delay.
@@ -44,39 +50,125 @@ const PASS_PAUSE_FACTOR: u32 = 50;
 const PASS_PAUSE_MIN: Duration = Duration::from_secs(15);
 const PASS_PAUSE_MAX: Duration = Duration::from_secs(12 * 3_600);
 
-/// Longest pause before the scrub looks for newly stored files and verifies them.
-const NEW_FILES_PAUSE_MAX: Duration = Duration::from_secs(600);
-
 /// Why a backup chain is broken, and the last position, if any, to which it can still be restored.
 pub(super) type Break = (End, Option<Position>);
 
 /// Checks the stored files of chain `id` until it finds a fault, and returns that fault. `end` is the position up to which the
 /// writer has stored all files.
 pub(super) async fn run(job: &Job<'_>, id: ChainId, end: &Cell<Position>) -> Break {
+    let scrub = Scrub { job, id, listed: RefCell::new(None), is_file_missing: Cell::new(false) };
     tokio::select! {
-        found = keep_listing(job, id, end) => found,
-        found = keep_reading(job, id) => found,
+        found = scrub.keep_listing(end) => found,
+        found = scrub.keep_reading_new_files() => found,
+        found = scrub.keep_reading_all_files() => found,
     }
 }
 
-async fn keep_listing(job: &Job<'_>, id: ChainId, end: &Cell<Position>) -> Break {
-    let mut pause_ms = LIST_PAUSE_MIN_MS;
-    let mut suspected = None;
-    loop {
-        sleep(Duration::from_millis(pause_ms)).await;
-        let end = suspected.unwrap_or(end.get());
-        let Ok(chain) = chain::list_one(&job.settings.directory, id).await else { continue };
-        if !job.is_sound(&chain) || (end != id.base && chain.changes.iter().all(|file| file.to != end)) {
-            if suspected.replace(end).is_some() {
-                return (End::Incomplete, chain.last_restorable());
+struct Scrub<'s> {
+    job: &'s Job<'s>,
+    id: ChainId,
+    /// The last listing in which the chain was intact.
+    listed: RefCell<Option<Rc<Chain>>>,
+    /// Whether a file seems to be missing, so that the next listing must not wait. Only listings prove such a fault.
+    is_file_missing: Cell<bool>,
+}
+
+impl Scrub<'_> {
+    async fn keep_listing(&self, end: &Cell<Position>) -> Break {
+        let mut due = Instant::now();
+        loop {
+            sleep(CHECK_PAUSE).await;
+            match self.job.base(self.id).exists().await {
+                Ok(false) => self.is_file_missing.set(true),
+                Err(error) if error.failure().is_some_and(Failure::is_archived) => {
+                    return (End::Archived, None);
+                }
+                _ => {}
             }
-            pause_ms = CONFIRM_PAUSE_MS;
-        } else if is_archived(job, id).await {
-            return (End::Archived, None);
-        } else {
-            (pause_ms, suspected) =
-                (LIST_PAUSE_MAX_MS.min(LIST_PAUSE_MIN_MS + chain.changes.len() as u64), None);
+            let began = Instant::now();
+            if began < due && !self.is_file_missing.get() {
+                continue;
+            }
+            let result = Box::pin(self.list(end.get())).await;
+            if let Ok(Some(found)) = result {
+                return found;
+            }
+            let files = self.listed().map_or(0, |chain| chain.changes.len());
+            let mut pause = LIST_PAUSE_PER_FILE.mul_f64(files as f64);
+            if result.is_err() || matches!(self.job.settings.directory, Destination::File(_)) {
+                pause = pause.max(SLOW_LIST_PAUSE_MAX.min(began.elapsed() * SLOW_LIST_PAUSE_FACTOR));
+            }
+            due = Instant::now() + pause;
         }
+    }
+
+    /// Lists the chain, which must reach `end`. Returns a fault only if a second listing confirms it.
+    async fn list(&self, end: Position) -> Result<Option<Break>, StorageError> {
+        let mut last = None;
+        for pause_ms in [0, CONFIRM_PAUSE_MS] {
+            sleep(Duration::from_millis(pause_ms)).await;
+            let chain = chain::list_one(&self.job.settings.directory, self.id).await?;
+            let has_end = end == self.id.base || chain.changes.iter().any(|file| file.to == end);
+            if self.job.is_sound(&chain) && has_end {
+                self.is_file_missing.set(false);
+                self.listed.replace(Some(Rc::new(chain)));
+                return Ok(None);
+            }
+            self.is_file_missing.set(true);
+            last = chain.last_restorable();
+        }
+        Ok(Some((End::Incomplete, last)))
+    }
+
+    fn listed(&self) -> Option<Rc<Chain>> {
+        self.listed.borrow().clone()
+    }
+
+    async fn keep_reading_new_files(&self) -> Break {
+        let next = || {
+            let mut unverified = self.job.unverified.borrow_mut();
+            let index = unverified.iter().position(|(id, _)| *id == self.id)?;
+            unverified.remove(index).map(|(_, file)| file)
+        };
+        loop {
+            sleep(CHECK_PAUSE).await;
+            let Some(chain) = self.listed() else { continue };
+            if let Some(found) = self.read(&chain, std::iter::from_fn(next)).await {
+                return found;
+            }
+        }
+    }
+
+    async fn keep_reading_all_files(&self) -> Break {
+        let mut pause = PASS_PAUSE_MIN;
+        loop {
+            sleep(pause).await;
+            let Some(chain) = self.listed() else { continue };
+            let began = Instant::now();
+            if let Some(found) = self.read(&chain, chain.changes.iter().copied()).await {
+                return found;
+            }
+            pause = (began.elapsed() * PASS_PAUSE_FACTOR).clamp(PASS_PAUSE_MIN, PASS_PAUSE_MAX);
+        }
+    }
+
+    /// Verifies files of the chain at a low rate, until one has a fault or cannot be read.
+    async fn read(&self, chain: &Chain, files: impl Iterator<Item = ChangeFile>) -> Option<Break> {
+        for file in files {
+            match Box::pin(verify(self.job, chain, &file, READ_BYTES_PER_S)).await {
+                Ok(None) => sleep(Duration::from_millis(FILE_PAUSE_MS)).await,
+                Ok(found) => return found,
+                Err(error) if is_absent(&error) => {
+                    self.is_file_missing.set(true);
+                    break;
+                }
+                Err(error) => {
+                    self.job.note(&format!("the chain's files could not all be verified: {error}"));
+                    break;
+                }
+            }
+        }
+        None
     }
 }
 
@@ -84,36 +176,6 @@ async fn keep_listing(job: &Job<'_>, id: ChainId, end: &Cell<Position>) -> Break
 /// the oldest, and so a lifecycle rule archives it first.
 pub(super) async fn is_archived(job: &Job<'_>, id: ChainId) -> bool {
     job.base(id).exists().await.is_err_and(|error| error.failure().is_some_and(Failure::is_archived))
-}
-
-async fn keep_reading(job: &Job<'_>, id: ChainId) -> Break {
-    let mut verified = BTreeSet::new();
-    let mut pass_due = Instant::now();
-    loop {
-        sleep(pass_due.duration_since(Instant::now()).clamp(PASS_PAUSE_MIN, NEW_FILES_PAUSE_MAX)).await;
-        let Ok(chain) = chain::list_one(&job.settings.directory, id).await else { continue };
-        let began = Instant::now();
-        if began >= pass_due {
-            verified.clear();
-        }
-        for file in &chain.changes {
-            if verified.contains(file) {
-                continue;
-            }
-            match Box::pin(verify(job, &chain, file, READ_BYTES_PER_S)).await {
-                Ok(Some(found)) => return found,
-                Ok(None) => verified.insert(*file),
-                Err(error) => {
-                    job.note(&format!("the chain's files could not all be verified: {error}"));
-                    break;
-                }
-            };
-            sleep(Duration::from_millis(FILE_PAUSE_MS)).await;
-        }
-        if began >= pass_due {
-            pass_due = Instant::now() + PASS_PAUSE_MAX.min(began.elapsed() * PASS_PAUSE_FACTOR);
-        }
-    }
 }
 
 /// Whether all files of a chain can be read and match their checksums. It reads them without the scrub's rate limit.
@@ -172,6 +234,13 @@ async fn verify(
         seal.delete().await.ok();
     }
     Ok(Some((end, last)))
+}
+
+fn is_absent(error: &StorageError) -> bool {
+    match error {
+        StorageError::File { source, .. } => source.kind() == ErrorKind::NotFound,
+        error => error.failure().is_some_and(Failure::is_absent),
+    }
 }
 
 fn is_internal(error: &StorageError) -> bool {
