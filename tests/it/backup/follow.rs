@@ -1,5 +1,6 @@
 //! `aspen backup --follow` beside real nodes, through failures of the cluster and of the command.
 
+mod age;
 mod faults;
 mod model;
 mod stores;

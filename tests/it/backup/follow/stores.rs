@@ -15,16 +15,44 @@ use crate::support::cluster::Cluster;
 use crate::support::wait_until;
 
 #[derive(Default)]
-struct Store {
-    objects: BTreeMap<String, Bytes>,
+pub(super) struct Store {
+    pub(super) objects: BTreeMap<String, Bytes>,
     part: Bytes,
     /// The status and the body that writes get.
     refusal: Option<(u16, &'static str)>,
     refused: usize,
     archived: Vec<String>,
+    /// How many names the store has sent in listings.
+    pub(super) listed: usize,
+    /// How often each object was requested.
+    pub(super) reads: HashMap<String, usize>,
+    pub(super) loses_next_put: bool,
+    pub(super) ignores_start_after: bool,
+    /// A page of a listing is refused if it would have this name.
+    pub(super) unlistable: Option<String>,
 }
 
 impl Store {
+    fn list(&mut self, prefix: &str, query: &HashMap<String, String>) -> Response {
+        let start_after = query.get("start-after").filter(|_| !self.ignores_start_after);
+        let after = query.get("continuation-token").or(start_after);
+        let count = query.get("max-keys").map_or(100, |count| count.parse().unwrap());
+        let mut rest = self.objects.iter().filter(|(key, _)| key.starts_with(prefix) && Some(*key) > after);
+        let page: Vec<_> = rest.by_ref().take(count).collect();
+        if page.iter().any(|(key, _)| Some(*key) == self.unlistable.as_ref()) {
+            return (StatusCode::FORBIDDEN, "<Error><Code>AccessDenied</Code></Error>").into_response();
+        }
+        self.listed += page.len();
+        let rows = page
+            .iter()
+            .map(|(key, it)| format!("<Contents><Key>{key}</Key><Size>{}</Size></Contents>", it.len()));
+        let token = rest
+            .next()
+            .map(|_| format!("<NextContinuationToken>{}</NextContinuationToken>", page[count - 1].0));
+        format!("<ListBucketResult>{}</ListBucketResult>", String::from_iter(rows.chain(token)))
+            .into_response()
+    }
+
     fn serve(
         &mut self,
         method: &str,
@@ -40,10 +68,7 @@ impl Store {
             return answer(status, text);
         }
         if let Some(prefix) = query.get("prefix") {
-            let listed = self.objects.iter().filter(|(key, _)| key.starts_with(prefix));
-            let rows = listed
-                .map(|(key, it)| format!("<Contents><Key>{key}</Key><Size>{}</Size></Contents>", it.len()));
-            return answer(200, &format!("<ListBucketResult>{}</ListBucketResult>", String::from_iter(rows)));
+            return self.list(prefix, query);
         }
         match (method, query.contains_key("uploadId")) {
             ("POST", false) => {
@@ -54,12 +79,14 @@ impl Store {
             }
             ("PUT", true) => self.part = body,
             ("POST", true) => drop(self.objects.insert(key, self.part.clone())),
+            ("PUT", false) if self.loses_next_put => self.loses_next_put = false,
             ("PUT", false) => drop(self.objects.insert(key, body)),
             ("DELETE", _) => drop(self.objects.remove(&key)),
             _ if self.archived.contains(&key) => {
                 return answer(403, "<Error><Code>InvalidObjectState</Code></Error>");
             }
             _ => {
+                *self.reads.entry(key.clone()).or_default() += 1;
                 let Some(object) = self.objects.get(&key) else {
                     return answer(404, "<Error><Code>NoSuchKey</Code></Error>");
                 };
@@ -73,7 +100,7 @@ impl Store {
 }
 
 /// Returns the flags that name the store.
-async fn start(site: &Site, store: Arc<Mutex<Store>>) -> String {
+pub(super) async fn start(site: &Site, store: Arc<Mutex<Store>>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let flags =
         format!("s3://b/ --s3-endpoint http://{} --s3-credentials-file s3", listener.local_addr().unwrap());
