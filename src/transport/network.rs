@@ -6,6 +6,7 @@ pub mod crypto_provider;
 pub mod endpoint;
 pub mod identity;
 pub mod interfaces;
+pub(crate) mod key_scan;
 pub(crate) mod open_sockets;
 pub mod outbound;
 pub mod relay;

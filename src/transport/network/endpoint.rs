@@ -5,6 +5,8 @@ pub mod allowlist;
 mod announced;
 mod candidates;
 mod congestion;
+pub(crate) mod connections;
+pub(crate) mod dial_gate;
 mod mdns;
 pub mod netwatch;
 pub(crate) mod observed;
@@ -33,7 +35,8 @@ use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
 use self::allowlist::{AllowedKeys, HandshakeCheck, RejectionLog};
-use self::candidates::Connections;
+use self::connections::Connections;
+use self::dial_gate::DialGate;
 use self::observed::ObservedAddresses;
 use self::quic::{LinkTimeouts, quic};
 use self::reach::{Reach, Relay};
@@ -100,6 +103,7 @@ impl BindError {
 /// before the log and the state do.
 pub struct NodeEndpoint {
     pub(crate) iroh: Endpoint,
+    pub(crate) gate: DialGate,
     pub(crate) metadata: Metadata,
     pub(crate) book: AddressBook,
     pub(crate) allowed_keys: AllowedKeys,
@@ -180,6 +184,7 @@ impl NodeEndpoint {
             let loopback_relay = relays.as_ref().map(|mux| mux.url().to_string());
             book.publish_to(lookup, loopback_relay, networks.clone(), endpoint.bound_sockets());
             reach::ip_versions::warn_of_missing(reach.bind_addr, &endpoint.bound_sockets());
+            let gate = DialGate::new(endpoint.clone(), connections.clone());
             let observed = ObservedAddresses::new(endpoint.clone());
             let (announced, announcing) =
                 own_addresses::start(endpoint.clone(), networks.clone(), connections, observed.subscribe())
@@ -190,6 +195,7 @@ impl NodeEndpoint {
                 observed,
                 announced,
                 iroh: endpoint,
+                gate,
                 metadata,
                 book,
                 allowed_keys,

@@ -47,6 +47,8 @@ pub(crate) fn uses_alias(connection: &Connection) -> bool {
 }
 
 /// Connects with the protocol `alpn`. Also offers that protocol's older ALPN, its alias, for a peer that knows only that one.
+///
+/// An endpoint that lives long enough to see its peers move must dial through its `DialGate` instead.
 pub(crate) async fn connect(
     endpoint: &Endpoint,
     addr: EndpointAddr,

@@ -11,42 +11,9 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-use iroh::endpoint::{
-    AfterHandshakeOutcome, Connection, EndpointHooks, LocalTransportAddr, WeakConnectionHandle,
-};
-use tokio::sync::watch;
+use iroh::endpoint::{Connection, LocalTransportAddr};
 
 use crate::network::interfaces::is_private;
-
-/// Tracks an endpoint's connections, both those that it has dialed and those that it has admitted. Clones share the list.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Connections(watch::Sender<Vec<WeakConnectionHandle>>);
-
-impl Connections {
-    /// Returns a receiver that is notified of each new connection.
-    pub(super) fn subscribe(&self) -> watch::Receiver<Vec<WeakConnectionHandle>> {
-        self.0.subscribe()
-    }
-
-    /// Returns the open connections, and forgets the closed ones.
-    pub(super) fn open(&self) -> Vec<Connection> {
-        let mut open = Vec::new();
-        self.0.send_if_modified(|handles| {
-            open.extend(handles.iter().filter_map(WeakConnectionHandle::upgrade));
-            open.retain(|connection| connection.close_reason().is_none());
-            *handles = open.iter().map(Connection::weak_handle).collect();
-            false
-        });
-        open
-    }
-}
-
-impl EndpointHooks for Connections {
-    async fn after_handshake(&self, connection: &Connection) -> AfterHandshakeOutcome {
-        self.0.send_modify(|handles| handles.push(connection.weak_handle()));
-        AfterHandshakeOutcome::Accept
-    }
-}
 
 /// The local address of a connection's direct path, if it has one.
 pub(super) fn local_ip(connection: &Connection) -> Option<IpAddr> {

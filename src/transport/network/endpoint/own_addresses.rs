@@ -15,7 +15,8 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::candidates::{self, Connections, local_ip};
+use super::candidates::{self, local_ip};
+use super::connections::Connections;
 use super::observed::Seen;
 use super::{announced, netwatch, packet_filter};
 use crate::network::interfaces::networks::{Networks, Rules};

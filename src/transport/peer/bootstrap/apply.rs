@@ -66,8 +66,7 @@ pub fn ask<'a>(endpoint: &'a NodeEndpoint, node: &NodeInfo, request: Ask) -> Box
     let addr = endpoint_addr(&endpoint.dialable(&NodeInfo { relay_url, ..node.clone() }));
     Box::pin(async move {
         let limit = endpoint.timeouts.connect;
-        let connection =
-            timeout(limit, messages::connect(&endpoint.iroh, addr?, ALPN_APPLY)).await.ok()?.ok()?;
+        let connection = timeout(limit, endpoint.gate.connect(addr?, ALPN_APPLY)).await.ok()?.ok()?;
         let exchange = async {
             let (mut send, mut recv) = connection.open_bi().await.ok()?;
             write_message(&mut send, &request).await.ok()?;

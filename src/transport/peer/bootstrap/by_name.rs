@@ -11,7 +11,6 @@
 //! - A request has at most `NAME_REQUEST_MAX_BYTES`, and every wait has a timeout.
 
 pub mod caller;
-mod key_scan;
 pub mod secret;
 pub mod server;
 

@@ -9,15 +9,14 @@
 //! A timeout is measured in periodic checks, not in clock time. So suspending this process never makes a working path count as
 //! unresponsive.
 
-use std::collections::HashMap;
 use std::time::Duration;
 
 use aspen_model::PublicKey;
 use aspen_store::mutex::lock;
-use bytes::Bytes;
 use iroh::endpoint::{Connection, Side};
 
 use super::links::{Links, PeerConnection};
+use crate::network::endpoint::connections::{has_grown, ping, received};
 
 /// How many times the path is checked within one timeout. Once half that many consecutive checks have found no new packet, the
 /// connections are pinged.
@@ -58,12 +57,6 @@ pub(super) async fn dead_from_the_start(timeout: Duration, connections: impl Fn(
     }
 }
 
-/// Whether any connection has received a datagram since `before`. For a connection that is new since then, any datagram
-/// counts.
-fn has_grown(before: &HashMap<usize, u64>, now: &HashMap<usize, u64>) -> bool {
-    now.iter().any(|(id, count)| *count > before.get(id).copied().unwrap_or(0))
-}
-
 /// Whether iroh's selected path to the peer with this key may lead to an old address, although iroh still counts received
 /// packets on that path. Returns true if a connection to the peer has timed out, or if a connection that this node dialed has
 /// left the selected path.
@@ -79,25 +72,10 @@ pub(super) fn may_be_stale(links: &Links, key: PublicKey) -> bool {
     has_timed_out || links.connections_of(key).iter().any(has_left)
 }
 
-/// Sends an empty datagram, which the peer's QUIC stack must acknowledge. Does nothing if the connection has just closed.
-pub(super) fn ping(connection: &Connection) {
-    connection.send_datagram(Bytes::new()).ok();
-}
-
 /// Returns the shortest timeout that leaves a congested link or a slow peer enough time to answer, based on the round-trip times
 /// of `connections`.
 pub(super) fn least_timeout(connections: &[Connection]) -> Duration {
     // Use the longest round-trip time, because only a busy connection has measured the queueing delay of the link.
     let round_trips = connections.iter().filter_map(|connection| PeerConnection::of(connection, None).rtt);
     round_trips.max().unwrap_or_default() * TIMEOUT_MIN_ROUND_TRIPS
-}
-
-/// Returns the number of datagrams that each connection has received over iroh's selected path, keyed by the connection's `stable_id`.
-fn received(connections: &[Connection]) -> HashMap<usize, u64> {
-    let of_one = |connection: &Connection| {
-        let paths = connection.paths();
-        let chosen = paths.iter().filter(|path| path.is_selected());
-        (connection.stable_id(), chosen.map(|path| path.stats().udp_rx.datagrams).sum::<u64>())
-    };
-    connections.iter().map(of_one).collect()
 }

@@ -407,7 +407,7 @@ impl Dialer {
             let connections = || self.links.connections_of(key);
             let has_chosen_path = !path_given_up && !connections().is_empty();
             tokio::select! {
-                connected = messages::connect_with(&self.endpoint.iroh, addr, class.alpn(), self.options_for(target)) => {
+                connected = self.endpoint.gate.connect_with(addr, class.alpn(), self.options_for(target)) => {
                     return connected.map_err(|error| LinkError::of(target, &error));
                 }
                 () = self.found_elsewhere(&peer), if attempts < DIAL_ATTEMPTS_MAX_COUNT => {}

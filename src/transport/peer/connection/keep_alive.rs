@@ -18,8 +18,9 @@ use std::net::SocketAddr;
 use aspen_model::PublicKey;
 use iroh::endpoint::Connection;
 
-use super::chosen_path::{least_timeout, ping};
+use super::chosen_path::least_timeout;
 use super::dialer::Dialer;
+use crate::network::endpoint::connections::ping;
 use crate::network::endpoint::observed::observe;
 use crate::network::endpoint::reach::Relay;
 

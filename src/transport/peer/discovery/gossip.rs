@@ -32,7 +32,7 @@ use iroh::endpoint::{Connection, VarInt};
 use crate::peer::connection::call::{Callee, call};
 use crate::peer::connection::dialer::Dialer;
 use crate::ticket::node::{endpoint_addr, public_key};
-use crate::wire::messages::{ALPN_RAFT, AskMembers, GossipTo, ReportMembers, connect};
+use crate::wire::messages::{ALPN_RAFT, AskMembers, GossipTo, ReportMembers};
 
 /// Asks other nodes for the cluster's membership, and answers their queries.
 #[derive(Clone)]
@@ -126,7 +126,7 @@ impl Gossip {
         let limit = self.dialer.endpoint.timeouts.connect;
         let sent = tokio::time::timeout(limit, async {
             let addr = endpoint_addr(&self.dialer.endpoint.dialable(&newcomer.info))?;
-            let connection = connect(&self.dialer.endpoint.iroh, addr, ALPN_RAFT).await.ok()?;
+            let connection = self.dialer.endpoint.gate.connect(addr, ALPN_RAFT).await.ok()?;
             self.dialer.exchange_hellos(&connection, newcomer.node_id).await.ok()?;
             let sent = report_members(&connection, limit, members).await;
             connection.close(VarInt::from_u32(0), b"told");

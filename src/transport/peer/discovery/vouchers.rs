@@ -24,7 +24,7 @@ use crate::peer::connection::call::call;
 use crate::peer::connection::dialer::Dialer;
 use crate::ticket::node::{endpoint_addr, endpoint_id, public_key};
 use crate::wire::frame::{read_first_within, write_message};
-use crate::wire::messages::{ALPN_VOUCHER, AskVouchers, RaftRpcProtocol, connect};
+use crate::wire::messages::{ALPN_VOUCHER, AskVouchers, RaftRpcProtocol};
 
 /// Pause between two checks whether this node lacks a member's voucher (signed member list). It is also the pause between two
 /// checks whether a member rejects this node.
@@ -109,7 +109,7 @@ pub fn show(dialer: Dialer) -> BoxFuture<'static, ()> {
 async fn show_to(endpoint: &NodeEndpoint, member: NodeId) -> Option<()> {
     let vouchers = Some(endpoint.metadata.vouchers()).filter(|vouchers| !vouchers.is_empty())?;
     let addr = endpoint_addr(&endpoint.dialable(&endpoint.book.to_dial(member)?.info))?;
-    let connection = connect(&endpoint.iroh, addr, ALPN_VOUCHER).await.ok()?;
+    let connection = endpoint.gate.connect(addr, ALPN_VOUCHER).await.ok()?;
     let (mut send, _recv) = connection.open_bi().await.ok()?;
     write_message(&mut send, &vouchers).await.ok()?;
     connection.closed().await;

@@ -148,7 +148,7 @@ impl SplitWatch {
         let dialer = &self.inputs.dialer;
         let key = callee.public_key;
         let addr = endpoint_addr(&dialer.endpoint.dialable(&callee))?;
-        let connection = connect(&dialer.endpoint.iroh, addr, ALPN_RECOVERY).await.ok()?;
+        let connection = dialer.endpoint.gate.connect(addr, ALPN_RECOVERY).await.ok()?;
         let Some(notices) = self.notices() else { return Some(false) };
         let statement = Statement::new(notices, dialer.guard().introduce(None).await);
         let began = Instant::now();

@@ -8,6 +8,8 @@ use iroh::{Endpoint, RelayMap, RelayMode, RelayUrl, SecretKey};
 
 use crate::network::cause::Cause;
 use crate::network::crypto_provider;
+use crate::network::endpoint::connections::Connections;
+use crate::network::endpoint::dial_gate::DialGate;
 use crate::network::endpoint::quic::{LinkTimeouts, quic_builder};
 use crate::network::endpoint::relay_pass::RelayPass;
 use crate::network::endpoint::{netwatch, reach};
@@ -38,6 +40,7 @@ pub enum TunnelError {
 #[derive(Clone, Debug)]
 pub(super) struct ClientEndpoint {
     pub(super) iroh: Endpoint,
+    pub(super) gate: DialGate,
     pub(super) outbound: Outbound,
     relays: Option<Arc<RelayMux>>,
 }
@@ -67,16 +70,19 @@ impl ClientEndpoint {
         let quic = quic_builder(&LinkTimeouts::wan())
             .receive_window(VarInt::MAX)
             .max_concurrent_bidi_streams(VarInt::from_u32(0));
+        let connections = Connections::default();
         let builder = outbound
             .behind(relays.as_deref())
             .configure(Endpoint::builder(presets::Minimal))
             .secret_key(secret_key)
             .relay_mode(if map.is_empty() { RelayMode::Disabled } else { RelayMode::Custom(map) })
             .portmapper_config(PortmapperConfig::Disabled)
+            .hooks(connections.clone())
             .transport_config(quic.build());
         let iroh =
             Box::pin(builder.bind()).await.map_err(|error| TunnelError::Socket(format!("{error:#}")))?;
-        let endpoint = Self { iroh, outbound, relays };
+        let gate = DialGate::new(iroh.clone(), connections);
+        let endpoint = Self { iroh, gate, outbound, relays };
         endpoint.use_relays_of(&ticket.members);
         Ok(endpoint)
     }

@@ -15,7 +15,7 @@ use crate::network::cause;
 use crate::peer::legacy;
 use crate::ticket::node::endpoint_addr;
 use crate::wire::frame::{StreamError, next_len, read_first_within, read_rest, write_message};
-use crate::wire::messages::{self, ALPN_CLIENT, REFUSED};
+use crate::wire::messages::{ALPN_CLIENT, REFUSED};
 
 /// Timeout for connecting to a member and being admitted by it. It is long enough for a connection over a relay.
 const DIAL_TIMEOUT_MS: u64 = 6_000;
@@ -77,7 +77,7 @@ impl Member {
         let dialed = async {
             let addr = endpoint_addr(&endpoint.dialable(&peer.info))
                 .ok_or_else(|| Trouble::Closed("its key is not valid".to_owned()))?;
-            let connection = messages::connect(&endpoint.iroh, addr, ALPN_CLIENT).await;
+            let connection = endpoint.gate.connect(addr, ALPN_CLIENT).await;
             let connection = connection.map_err(|error| Trouble::Closed(format!("{error:#}")))?;
             let broken = |error: StreamError| {
                 connection.close_reason().map_or(Trouble::Closed(error.to_string()), Trouble::from)

@@ -10,16 +10,17 @@ use iroh::Endpoint;
 use iroh::endpoint::{Connection, ConnectionError, VarInt};
 use tokio::time::timeout;
 
-use super::key_scan::scan_all;
 use super::secret::{Binding, ClusterSecret, Role};
 use super::{Answer, NAME_ANSWER_MAX_BYTES, NO_SECRET, Proved, Request, WRONG_SECRET};
 use crate::network::address_book::host_names::HostName;
 use crate::network::cause;
 use crate::network::endpoint::NodeEndpoint;
+use crate::network::endpoint::dial_gate::DialGate;
+use crate::network::key_scan::scan_all;
 use crate::peer::discovery::dns::resolve;
 use crate::ticket::node::{endpoint_addr, public_key};
 use crate::wire::frame::{StreamError, next_len, read_rest, write_message};
-use crate::wire::messages::{self, ALPN_NAME, PEER_ADDRESSES_MAX_COUNT};
+use crate::wire::messages::{ALPN_NAME, PEER_ADDRESSES_MAX_COUNT};
 
 /// A host name that is resolved repeatedly. If a DNS lookup times out, the next attempt waits for that same lookup, so a slow
 /// resolver occupies only one thread.
@@ -45,6 +46,7 @@ impl PolledName {
 #[derive(Clone)]
 pub struct Caller {
     iroh: Endpoint,
+    gate: DialGate,
     bind_addr: SocketAddr,
     connect_timeout: Duration,
     secret: ClusterSecret,
@@ -55,7 +57,7 @@ impl Caller {
     pub fn new(endpoint: &NodeEndpoint, secret: ClusterSecret) -> Self {
         let bind_addr = endpoint.reach.bind_addr;
         let connect_timeout = endpoint.timeouts.connect;
-        Self { iroh: endpoint.iroh.clone(), bind_addr, connect_timeout, secret }
+        Self { iroh: endpoint.iroh.clone(), gate: endpoint.gate.clone(), bind_addr, connect_timeout, secret }
     }
 
     /// This node's key.
@@ -118,8 +120,7 @@ impl Caller {
     pub fn call<'a>(&'a self, node: &'a NodeInfo, request: Request) -> BoxFuture<'a, Result<Answer, String>> {
         Box::pin(async move {
             let addr = endpoint_addr(node).ok_or("presents an invalid key")?;
-            let connected =
-                timeout(self.connect_timeout, messages::connect(&self.iroh, addr, ALPN_NAME)).await;
+            let connected = timeout(self.connect_timeout, self.gate.connect(addr, ALPN_NAME)).await;
             let connected = connected.map_err(|_| "is not reachable (the handshake timed out)")?;
             let connection = connected.map_err(|error| format!("is not reachable ({error:#})"))?;
             let limit = match request {

@@ -28,7 +28,7 @@ const OTHER_VERSION_TIMEOUT_MS: u64 = 250;
 /// Asks all addresses of one host name concurrently for the public key of the node there, and returns the key or the error for
 /// each. If all IPv4 addresses are done and one has a node, the IPv6 addresses get only `OTHER_VERSION_TIMEOUT_MS` more, and
 /// vice versa. If they take longer, they are left out of the result.
-pub(super) async fn scan_all(
+pub(crate) async fn scan_all(
     addresses: Vec<SocketAddr>,
     timeout: Duration,
 ) -> Vec<(SocketAddr, Result<PublicKey, String>)> {
@@ -49,7 +49,7 @@ pub(super) async fn scan_all(
 }
 
 /// Returns the key that the node at `addr` presents, or why there is none.
-async fn scan(addr: SocketAddr, timeout: Duration) -> Result<PublicKey, String> {
+pub(super) async fn scan(addr: SocketAddr, timeout: Duration) -> Result<PublicKey, String> {
     let any = if addr.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let endpoint = noq::Endpoint::client(SocketAddr::new(any, 0)).map_err(|error| error.to_string())?;
     let recorder = Arc::new(KeyRecorder::default());
