@@ -8,6 +8,7 @@
 
 mod kind;
 pub mod networks;
+mod source;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::sync::{Arc, OnceLock};
@@ -18,6 +19,7 @@ use netdev::netlink::{self, Changes, Listing};
 use tokio::sync::watch;
 
 pub(crate) use self::kind::Kind;
+pub(crate) use self::source::{client_source_for, prefer_stable_source, source_for};
 
 /// Shortest pause between a change of the interfaces and listing them again, because changes come in groups.
 const PAUSE_MIN_MS: u64 = 100;
@@ -57,7 +59,7 @@ pub(crate) fn current() -> Arc<[Address]> {
 /// endpoint notices changes by itself.
 pub(crate) fn list() -> Vec<Address> {
     let links = netlink::list().map(|listing| listing.links).unwrap_or_default();
-    kind::classify(&links, &ELSEWHERE.map(source_for))
+    kind::classify(&links, &ELSEWHERE.map(client_source_for))
 }
 
 /// Returns a receiver for each new value of [`current`]. The first call starts the thread that tracks the addresses.
@@ -78,14 +80,6 @@ pub(crate) fn subscribe() -> watch::Receiver<Arc<[Address]>> {
 /// and does not start it.
 pub(crate) fn has(ip: IpAddr) -> bool {
     ADDRESSES.get().is_some_and(|all| all.borrow().iter().any(|own| own.net.addr() == ip))
-}
-
-/// Returns the source address that this machine would use to send to `ip`, or `None` if it has no route to `ip`. No packet is sent.
-pub(crate) fn source_for(ip: IpAddr) -> Option<IpAddr> {
-    let any: IpAddr = if ip.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((any, 0)).ok()?;
-    socket.connect((ip, 1)).ok()?;
-    Some(socket.local_addr().ok()?.ip())
 }
 
 /// Whether `ip` is not routable on the Internet: a private, carrier-grade NAT, link-local or loopback address.

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use iroh::Endpoint;
 use iroh::endpoint::{Side, VarInt};
+use socket2::Socket;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio_util::task::AbortOnDropHandle;
@@ -21,6 +22,7 @@ use super::observed::Seen;
 use super::{announced, netwatch, packet_filter};
 use crate::network::interfaces::networks::{Networks, Rules};
 use crate::network::interfaces::{self, Address, Kind, is_private};
+use crate::network::open_sockets;
 use crate::wire::messages::DIAL_AGAIN;
 
 /// Pause between two checks of which connections lack a direct path. A longer pause keeps such a connection on a relay for longer.
@@ -50,7 +52,7 @@ pub(super) async fn start(
         addresses: interfaces::current(),
         announced: sender,
         offered: BTreeSet::new(),
-        filtered: (Rules::default(), 0),
+        configured: None,
     };
     own.update(Seen::default()).await;
     let task = tokio::spawn(async move {
@@ -80,8 +82,8 @@ struct OwnAddresses {
     announced: watch::Sender<Vec<SocketAddr>>,
     offered: BTreeSet<SocketAddr>,
     /// The network rules that were last installed in the sockets' packet filters, and iroh's count of network changes at that
-    /// time. The filters are installed again if either changes.
-    filtered: (Rules, u64),
+    /// time. The sockets are configured again if either changes.
+    configured: Option<(Rules, u64)>,
 }
 
 impl OwnAddresses {
@@ -89,7 +91,7 @@ impl OwnAddresses {
         let before = std::mem::replace(&mut self.addresses, interfaces::current());
         let has_moved = self.relevant(&before) != self.relevant(&self.addresses);
         let rules = self.networks.resolve(&self.addresses);
-        self.filter(&rules).await;
+        self.configure_sockets(&rules).await;
         if self.iroh_sees_interfaces {
             if has_moved {
                 self.endpoint.network_change().await;
@@ -141,7 +143,7 @@ impl OwnAddresses {
         if self.iroh_sees_interfaces {
             return;
         }
-        // Also offer the source addresses of the default routes, even temporary ones. Probes for hole punching are sent from
+        // Also offer the source addresses of the default routes, even floating ones. Probes for hole punching are sent from
         // such an address, and a firewall admits replies only to the address that the probes came from.
         let sources = self.addresses.iter().filter(|own| own.is_default && rules.permits(own.net.addr()));
         let sources = sources.filter_map(|own| announced::on_wildcard(&self.bound, own.net.addr()));
@@ -156,21 +158,28 @@ impl OwnAddresses {
         }
     }
 
-    async fn filter(&mut self, rules: &Rules) {
-        // At each network change, iroh may replace its sockets with new ones that have no filter. So install the filters again
+    /// Makes the sockets send from stable addresses, and drop the packets that `rules` do not permit.
+    async fn configure_sockets(&mut self, rules: &Rules) {
+        // At each network change, iroh may replace its sockets with new ones. So configure the sockets again
         // if iroh's count of network changes has grown, as well as if the rules have changed.
         let wanted = (rules.clone(), self.endpoint.metrics().socket.actor_link_change.get());
-        if self.networks == Networks::default() || self.filtered == wanted {
+        if self.configured.as_ref() == Some(&wanted) {
             return;
         }
-        if self.filtered.1 != wanted.1 {
+        if self.configured.as_ref().map_or(0, |(_, changes)| *changes) != wanted.1 {
             // iroh counts the change before it replaces the sockets, so wait for the new ones.
             tokio::time::sleep(Duration::from_millis(PAUSE_MS)).await;
         }
-        self.filtered = wanted;
+        self.configured = Some(wanted);
+        let is_restricted = self.networks != Networks::default();
         for bound in self.bound.clone() {
-            let rules = rules.clone();
-            if let Ok(Err(error)) = spawn_blocking(move || packet_filter::attach(&rules, bound)).await {
+            let filter = is_restricted.then(|| packet_filter::compile(rules, bound));
+            let configure = move |socket: &Socket| {
+                interfaces::prefer_stable_source(socket);
+                filter.as_ref().map_or(Ok(()), |filter| socket.attach_filter(filter))
+            };
+            let result = spawn_blocking(move || open_sockets::with_udp(bound, configure)).await;
+            if is_restricted && let Ok(Err(error)) = result {
                 tracing::warn!(
                     "cannot apply iroh_allow and iroh_deny to the packets that arrive at {bound}: {error}. If they match hundreds of interfaces, name networks instead"
                 );

@@ -1,37 +1,23 @@
-//! Attaches a socket filter, with which the kernel drops incoming datagrams from networks that the settings `iroh_allow` and
+//! Compiles a socket filter, with which the kernel drops incoming datagrams from networks that the settings `iroh_allow` and
 //! `iroh_deny` do not permit.
 //!
 //! Filtering incoming datagrams is enough to block a path, whatever the other node's settings are, because QUIC uses a path only
 //! after a reply has arrived over it.
 
-use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
 use libc::{BPF_ABS, BPF_ALU, BPF_AND, BPF_JEQ, BPF_JMP, BPF_LD, BPF_RET, BPF_W};
-use socket2::{SockFilter, Type};
+use socket2::SockFilter;
 
 use crate::network::interfaces::networks::Rules;
-use crate::network::open_sockets;
 
 /// The return value of a socket filter is the number of the packet's bytes to keep, so zero drops the packet.
 const DROP: u32 = 0;
 const KEEP: u32 = u32::MAX;
 
-/// Attaches a packet filter that enforces `rules` to this process's UDP socket at the address `bound`. It replaces any earlier filter.
-pub(super) fn attach(rules: &Rules, bound: SocketAddr) -> io::Result<()> {
-    let mut result = Err(io::Error::other("the socket is not listed in /proc/self/fd"));
-    open_sockets::for_each(|socket| {
-        if socket.r#type().is_ok_and(|kind| kind == Type::DGRAM)
-            && socket.local_addr().is_ok_and(|addr| addr.as_socket() == Some(bound))
-        {
-            result = socket.attach_filter(&compile(rules, bound));
-        }
-    });
-    result
-}
-
-fn compile(rules: &Rules, bound: SocketAddr) -> Vec<SockFilter> {
+/// Returns the packet filter that enforces `rules` on the UDP socket at the address `bound`.
+pub(super) fn compile(rules: &Rules, bound: SocketAddr) -> Vec<SockFilter> {
     // The offsets of the source and destination addresses in the IP header.
     let (source, destination) = if bound.is_ipv4() { (12, 16) } else { (8, 24) };
     let denied = rules.denied.iter().flat_map(|net| [(net, source, DROP), (net, destination, DROP)]);

@@ -28,7 +28,7 @@ use crate::network::cause;
 use crate::network::endpoint::close_endpoint;
 use crate::network::endpoint::observed::ObservedAddresses;
 use crate::network::endpoint::quic::WIRE_STREAMS_MAX_COUNT;
-use crate::network::interfaces::source_for;
+use crate::network::interfaces::client_source_for;
 
 /// Pause between two checks whether the connected member can still serve this client.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -202,7 +202,8 @@ impl Tunnel {
     /// kernel would now use to reach `member`.
     fn addresses(&self, member: &Member) -> BTreeSet<SocketAddr> {
         let used = self.ticket.members.iter().filter(|peer| peer.node_id == member.node_id);
-        let sources = used.flat_map(|peer| &peer.info.addresses).filter_map(|addr| source_for(addr.ip()));
+        let sources =
+            used.flat_map(|peer| &peer.info.addresses).filter_map(|addr| client_source_for(addr.ip()));
         self.endpoint
             .iroh
             .addr()
