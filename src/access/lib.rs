@@ -3,6 +3,7 @@
 //! # Invariants
 //! A node that started with a token requires one until it exits. Reloading the settings cannot turn that requirement off.
 
+pub mod cluster_secret;
 pub mod connection_limit;
 pub mod declared;
 pub mod listener;
