@@ -84,6 +84,11 @@ impl AllowedHost {
         Self(name.trim_end_matches('.').to_ascii_lowercase())
     }
 
+    /// The host name, or the IP address without brackets. `*` has none.
+    pub fn name(&self) -> Option<&str> {
+        (self.0 != "*").then(|| self.0.trim_matches(['[', ']']))
+    }
+
     /// Whether this entry matches the host `name`, which must not include a port. Case and trailing dots are ignored, and `*`
     /// matches any name.
     pub fn allows(&self, name: &str) -> bool {

@@ -38,8 +38,8 @@ pub struct Agent {
     pub host: Box<dyn Host>,
     /// When the process started.
     pub started: Instant,
-    /// The URLs that the node advertises to clients.
-    pub client_urls: Vec<String>,
+    /// Returns the URLs that the node advertises to clients.
+    pub client_urls: Box<dyn Fn() -> Vec<String> + Send + Sync>,
     /// The address at which this node runs a relay server for other nodes' connections, if it runs one.
     pub serve_relay: Option<String>,
 }

@@ -15,7 +15,7 @@ pub(crate) fn of(agent: &Agent) -> NodeReport {
         state_bytes: Some(agent.reader.last_file_bytes()),
         log_filter: agent.host.log_filter(),
         peers: paths(&agent.dialer),
-        client_urls: agent.client_urls.clone(),
+        client_urls: (agent.client_urls)(),
         vitals: Some(NodeVitals {
             leader_priority: agent.host.leader_priority(),
             is_stopping: agent.host.is_stopping(),

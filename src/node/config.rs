@@ -28,6 +28,7 @@ use crate::logging::LogFormat;
 
 mod client;
 mod client_sockets;
+mod cluster_secret;
 mod error;
 pub mod etcd;
 mod etcd_flags;
@@ -81,6 +82,9 @@ const CONFIG_FILE_MAX_BYTES: u64 = 1024 * 1024;
 const JOIN_TICKET_CREDENTIAL: &str = "join-ticket";
 const HTTP_TOKEN_CREDENTIAL: &str = "http-token";
 
+/// The directory with the settings of the systemd unit.
+pub(crate) const UNIT_SETTINGS_DIR: &str = "/etc/aspen";
+
 /// All settings of a node, after validation.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -111,7 +115,9 @@ pub struct Config {
     /// The file with the bearer token that HTTP requests must carry. Without it, a systemd credential is used
     /// if there is one.
     pub http_token_file: Option<PathBuf>,
-    /// The file with the TLS certificate of the client port. If it is absent, the port does not use TLS.
+    /// Whether the client port's certificate and the node's token follow from the cluster secret.
+    pub auto_tls: bool,
+    /// The file with the TLS certificate of the client port. Without it and `auto_tls`, the port does not use TLS.
     pub tls_cert: Option<PathBuf>,
     /// The file with the private key for `tls_cert`.
     pub tls_key: Option<PathBuf>,
@@ -156,7 +162,7 @@ pub struct Config {
     pub bootstrap: Bootstrap,
     /// The host names of all nodes of the cluster. The nodes use these names to find each other.
     pub initial_cluster: Vec<String>,
-    /// The file with the secret that the nodes in `initial_cluster` share. If it is not set, a systemd credential is used.
+    /// The file with the secret for `initial_cluster` and `auto_tls`. If it is not set, a systemd credential is used.
     pub cluster_secret_file: Option<PathBuf>,
     /// The file with the join ticket, the secret with which a new node joins an existing cluster.
     pub join_ticket_file: Option<PathBuf>,

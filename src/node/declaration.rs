@@ -2,6 +2,7 @@
 
 mod initial_cluster;
 
+use aspen_access::cluster_secret::ClusterSecrets;
 use aspen_model::{ClusterVersion, Declaration, Listed, Peer, PublicKey, RollbackTerms};
 use aspen_service::replica::Replica;
 use aspen_store::metadata::Metadata;
@@ -21,13 +22,33 @@ pub(crate) struct MemberSettings {
     /// The parsed entries of `config.peers`, in the same order.
     pub peers: Vec<Peer>,
     pub names: Option<InitialCluster>,
+    /// The cluster secret, if `initial_cluster` or `auto_tls` uses it.
+    pub secrets: Option<ClusterSecrets>,
     host_name: String,
 }
 
 impl MemberSettings {
     /// Collects the settings that concern membership. This function blocks, because it reads the cluster secret from its file.
     pub fn of(config: &Config, peers: Vec<Peer>) -> Result<Self, ConfigError> {
-        Ok(Self { config: config.clone(), peers, names: InitialCluster::of(config)?, host_name: host_name() })
+        let secrets = config.read_cluster_secret()?;
+        let names = secrets.as_ref().and_then(|secrets| InitialCluster::of(config, secrets));
+        Ok(Self { config: config.clone(), peers, names, secrets, host_name: host_name() })
+    }
+
+    /// Returns the host names, and then the IP addresses, of this machine's entry in `initial_cluster` or `peers`.
+    pub fn own_hosts(&self, metadata: &Metadata) -> Vec<String> {
+        let key = metadata.public_key();
+        let keys = metadata.roster().keys;
+        let listed = self.names.iter().flat_map(|listed| &listed.names);
+        let own = listed.filter(|name| keys.get(&name.to_string()) == Some(&key));
+        let mut hosts: Vec<String> = own.map(|name| name.host().to_owned()).collect();
+        for (peer, setting) in self.peers.iter().zip(&self.config.peers) {
+            if peer.info.public_key == key {
+                hosts.extend(setting.host_names().iter().map(|name| name.host().to_owned()));
+                hosts.extend(peer.info.addresses.iter().map(|addr| addr.ip().to_string()));
+            }
+        }
+        hosts
     }
 
     /// Updates the `Declaration`, the summary of its settings that this node reports to the leader. The summary has the
@@ -41,7 +62,7 @@ impl MemberSettings {
             *own = Declaration {
                 name,
                 list: config.declares_members().then_some(list),
-                secret_check: self.names.as_ref().map(|names| names.secret.check()),
+                secret_check: self.secrets.as_ref().map(ClusterSecrets::check),
                 forbids_healing: config.healing == Healing::Off,
                 healing_backoff_s: config.healing_backoff_s,
                 lost: std::mem::take(&mut own.lost),

@@ -500,6 +500,7 @@ fn banner(
         http_addr,
         tls_flags: Banner::tls_flags(config),
         tls_settings: None,
+        auto_tls_secret: None,
         token_file: config.http_token_path(),
         login: None,
         data_dir: data_dir.to_owned(),

@@ -3,6 +3,7 @@
 //! Nothing is opened until the configuration has been validated, and no port is opened until the data directory is locked. If a
 //! task fails permanently, the node exits with the reason.
 
+mod auto_tls;
 mod bootstrap;
 mod check;
 pub mod config;
@@ -312,6 +313,7 @@ impl Node {
             login: Banner::login_flags(config),
             tls_flags: Banner::tls_flags(config),
             tls_settings,
+            auto_tls_secret: config.cluster_secret_path().filter(|_| config.auto_tls),
             data_dir: data_dir.path().to_owned(),
             status: self.running.cluster.status(),
             in_memory: config.storage == Storage::Memory,

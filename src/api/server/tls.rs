@@ -5,6 +5,7 @@
 //! one. An expired certificate does not stop the node from starting, because the cluster may need the node's vote.
 
 pub(crate) mod expiry;
+pub(crate) mod issued;
 mod summary;
 
 use std::io;
@@ -14,8 +15,8 @@ use std::time::{Duration, Instant};
 
 use aspen_client::tls::{CaFile, TlsFileError, identity, provider, read_certificates, read_key};
 use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{ResolvesServerCert, WebPkiClientVerifier};
 use rustls::{CertificateError, ServerConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -25,6 +26,7 @@ use tokio_rustls::server::TlsStream;
 use x509_parser::certificate::Validity;
 
 use self::expiry::{CLIENT_CHECK_INTERVAL_MS, CertificateRole, ExpiringClients, Expiry};
+use self::issued::IssuedCertificate;
 use self::summary::{Summary, quotable};
 use crate::HTTP_HEADER_MAX_BYTES;
 
@@ -36,13 +38,25 @@ const HANDSHAKE: u8 = 0x16;
 
 const PLAIN_REFUSAL: &str = r#"{"error":{"code":"tls_required","message":"this node requires TLS, but the request is plain HTTP","action":"use an address that begins with https://"}}"#;
 
-/// The paths of the PEM files with which the node serves TLS.
+/// Where the node's own certificate comes from.
 #[derive(Clone, Debug)]
-pub struct TlsPaths {
-    /// The file with the node's certificate, followed by any intermediate certificates.
-    pub certificate: PathBuf,
-    /// The certificate's private key.
-    pub key: PathBuf,
+pub enum OwnCertificate {
+    /// The operator provides it in PEM files.
+    Files {
+        /// The file with the node's certificate, followed by any intermediate certificates.
+        certificate: PathBuf,
+        /// The certificate's private key.
+        key: PathBuf,
+    },
+    /// The node issues it. It renews itself, so its expiry is never reported.
+    Issued(Arc<IssuedCertificate>),
+}
+
+/// Where the certificates come from with which the node serves TLS.
+#[derive(Clone, Debug)]
+pub struct TlsSource {
+    /// The node's own certificate.
+    pub own: OwnCertificate,
     /// The file with the CA certificates against which clients are verified. If this is set, every client must present a certificate.
     pub client_authorities: Option<PathBuf>,
 }
@@ -52,7 +66,7 @@ pub struct TlsPaths {
 pub struct Tls(Arc<Inner>);
 
 struct Inner {
-    paths: TlsPaths,
+    source: TlsSource,
     in_force: watch::Sender<Loaded>,
     clients: Mutex<ExpiringClients>,
 }
@@ -60,7 +74,7 @@ struct Inner {
 struct Loaded {
     acceptor: TlsAcceptor,
     verifier: Arc<dyn ClientCertVerifier>,
-    /// The node's certificate, and then its CAs.
+    /// The node's certificate, and then its CAs. It is empty if the node issues its certificate.
     chain: Vec<Summary>,
     /// The expiry times of the certificates in the node's chain and of the client CAs, the earliest first.
     expiries: Vec<Expiry>,
@@ -92,13 +106,13 @@ pub(crate) struct ClientCertificate {
 }
 
 impl Tls {
-    /// Reads the TLS files that `paths` names. This call blocks.
+    /// Reads the TLS files that `source` names. This call blocks.
     ///
     /// # Errors
     /// If one of the files cannot be used.
-    pub fn load(paths: TlsPaths) -> Result<Self, TlsFileError> {
-        let in_force = watch::Sender::new(Loaded::read(&paths)?);
-        Ok(Self(Arc::new(Inner { paths, in_force, clients: Mutex::default() })))
+    pub fn load(source: TlsSource) -> Result<Self, TlsFileError> {
+        let in_force = watch::Sender::new(Loaded::read(&source)?);
+        Ok(Self(Arc::new(Inner { source, in_force, clients: Mutex::default() })))
     }
 
     /// Returns the certificates that have expired, or will within two weeks. Those from the node's TLS files come first, then
@@ -146,8 +160,10 @@ impl Tls {
     }
 
     fn publish_expiries(&self) {
-        let first_at_s = self.0.in_force.borrow().expiries[0].at.timestamp();
-        metrics::gauge!("aspen_tls_certificate_expiry_timestamp_seconds").set(first_at_s as f64);
+        if let Some(first) = self.0.in_force.borrow().expiries.first() {
+            metrics::gauge!("aspen_tls_certificate_expiry_timestamp_seconds")
+                .set(first.at.timestamp() as f64);
+        }
         let mut clients = self.clients();
         for (name, at_s) in clients.sample(Instant::now()) {
             metrics::gauge!("aspen_tls_client_certificate_expiry_timestamp_seconds", "client" => name.clone())
@@ -160,9 +176,17 @@ impl Tls {
     }
 
     fn refresh(&self) -> Result<(), TlsProblem> {
-        let Inner { paths, in_force, .. } = &*self.0;
-        let new = Loaded::read(paths).map_err(|error| TlsProblem::Unusable(error.to_string()))?;
-        let path = paths.certificate.display();
+        let Inner { source, in_force, .. } = &*self.0;
+        let new = Loaded::read(source).map_err(|error| TlsProblem::Unusable(error.to_string()))?;
+        let has_changed = new.certificates != in_force.borrow().certificates;
+        let OwnCertificate::Files { certificate, .. } = &source.own else {
+            if has_changed {
+                in_force.send_replace(new);
+                tracing::info!("reloaded the CAs of client certificates");
+            }
+            return Ok(());
+        };
+        let path = certificate.display();
         let first_invalid = new.first_invalid();
         let invalid = first_invalid.map(|position| {
             let Summary { subject, validity: Validity { not_before, not_after }, .. } = &new.chain[position];
@@ -175,7 +199,7 @@ impl Tls {
         if let Some(invalid) = invalid.as_ref().filter(|_| is_worse) {
             return Err(TlsProblem::Kept(invalid.clone()));
         }
-        if new.certificates != in_force.borrow().certificates {
+        if has_changed {
             let not_after =
                 new.chain.iter().map(|it| it.validity.not_after).min().expect("a chain is not empty");
             in_force.send_replace(new);
@@ -269,15 +293,25 @@ async fn linger(stream: &mut TcpStream) -> io::Result<()> {
 }
 
 impl Loaded {
-    fn read(paths: &TlsPaths) -> Result<Self, TlsFileError> {
-        let chain = read_certificates(&paths.certificate)?;
-        let own = Summary::of(&chain[0]).map_err(|error| TlsFileError::new(&paths.certificate, error))?;
-        let issuers: Vec<_> = chain[1..].iter().filter_map(|issuer| Summary::of(issuer).ok()).collect();
-        let mut expiries = vec![Expiry::of(&own, CertificateRole::Node)];
-        expiries.extend(issuers.iter().map(|issuer| Expiry::of(issuer, CertificateRole::NodeCa)));
-        let summaries = std::iter::once(own).chain(issuers).collect();
-        let mut certificates = chain.clone();
-        let verifier: Arc<dyn ClientCertVerifier> = match &paths.client_authorities {
+    fn read(source: &TlsSource) -> Result<Self, TlsFileError> {
+        let mut certificates = Vec::new();
+        let mut summaries = Vec::new();
+        let own: Arc<dyn ResolvesServerCert> = match &source.own {
+            OwnCertificate::Issued(issued) => issued.clone(),
+            OwnCertificate::Files { certificate, key } => {
+                let chain = read_certificates(certificate)?;
+                summaries
+                    .push(Summary::of(&chain[0]).map_err(|error| TlsFileError::new(certificate, error))?);
+                summaries.extend(chain[1..].iter().filter_map(|issuer| Summary::of(issuer).ok()));
+                certificates.extend_from_slice(&chain);
+                let pair = identity(chain, read_key(key)?);
+                pair.map_err(|error| TlsFileError::of_pair(certificate, key, &error))?
+            }
+        };
+        let mut expiries =
+            Vec::from_iter(summaries.first().map(|own| Expiry::of(own, CertificateRole::Node)));
+        expiries.extend(summaries.iter().skip(1).map(|issuer| Expiry::of(issuer, CertificateRole::NodeCa)));
+        let verifier: Arc<dyn ClientCertVerifier> = match &source.client_authorities {
             None => WebPkiClientVerifier::no_client_auth(),
             Some(path) => {
                 let file = CaFile::read(path)?;
@@ -288,8 +322,6 @@ impl Loaded {
             }
         };
         expiries.sort_by_key(|expiry| expiry.at);
-        let own = identity(chain, read_key(&paths.key)?)
-            .map_err(|error| TlsFileError::of_pair(&paths.certificate, &paths.key, &error))?;
         let mut config = ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .expect("ring supports the default versions")

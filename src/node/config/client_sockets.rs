@@ -52,7 +52,17 @@ impl Config {
 
     /// Whether clients on the TCP ports must present a bearer token or a client certificate.
     pub(super) fn authenticates_clients(&self) -> bool {
-        self.client_ca.is_some() || self.http_token_path().is_some()
+        self.client_ca.is_some() || self.has_token()
+    }
+
+    /// Whether the node has a token, from a file or from the cluster secret.
+    pub(crate) fn has_token(&self) -> bool {
+        self.auto_tls || self.http_token_path().is_some()
+    }
+
+    /// Whether the client port serves TLS.
+    pub(crate) fn has_tls(&self) -> bool {
+        self.auto_tls || self.tls_cert.is_some()
     }
 }
 
@@ -73,7 +83,7 @@ pub(super) fn check(loaded: &Loaded) -> Result<(), ConfigError> {
 fn check_extra(config: &Config) -> Result<(), String> {
     let mut taken: Vec<_> = config.metrics_addr.into_iter().chain([config.http_addr]).collect();
     for &ExtraAddr { addr, is_plain } in &config.extra_http_addrs {
-        if !is_loopback(addr) && is_plain && config.tls_cert.is_some() {
+        if !is_loopback(addr) && is_plain && config.has_tls() {
             return Err(format!(
                 "http://{addr} can be reached from other machines, to which a node with a certificate serves only TLS"
             ));

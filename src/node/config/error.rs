@@ -5,6 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use aspen_access::cluster_secret::InvalidClusterSecret;
 use bytesize::ByteSize;
 
 use super::NetworkProfile;
@@ -113,25 +114,28 @@ pub enum ConfigError {
         /// The number of members that `ETCD_INITIAL_CLUSTER` lists.
         count: usize,
     },
-    /// `initial_cluster` is set, but there is no cluster secret.
+    /// A setting needs the cluster secret, but there is none.
     #[error(
-        "initial_cluster is set, but cluster_secret_file is not, and there is no systemd credential cluster-secret. Create the file with `(umask 077; head -c 32 /dev/urandom | base64 >FILE)`, and copy it to all nodes"
+        "{needed_by} is set, but cluster_secret_file is not, and there is no systemd credential cluster-secret. Create the file with `(umask 077; head -c 32 /dev/urandom | base64 >FILE)`, and copy it to all nodes"
     )]
-    ClusterSecretMissing,
+    ClusterSecretMissing {
+        /// The setting.
+        needed_by: &'static str,
+    },
     /// The file of the cluster secret cannot be used.
     #[error("cluster_secret_file cannot be used: {0}")]
     ClusterSecret(#[source] SecretFileError),
     /// The cluster secret is too short to resist guessing, or contains whitespace or non-ASCII characters. Those characters are
     /// refused because different editors may save them as different bytes.
     #[error(
-        "the cluster secret in cluster_secret_file {} must be one line of {min_bytes} or more random ASCII characters without spaces. Generate one with `head -c 32 /dev/urandom | base64`, and copy it to all nodes",
+        "the cluster secret in cluster_secret_file {} {source}. Generate one with `head -c 32 /dev/urandom | base64`, and copy it to all nodes",
         path.display()
     )]
     ClusterSecretUnfit {
         /// The file.
         path: PathBuf,
-        /// The minimum length of a secret.
-        min_bytes: usize,
+        /// What a secret must look like.
+        source: InvalidClusterSecret,
     },
     /// The configuration names a setting that does not exist.
     #[error("unknown key '{key}', set by {origin}.{} Valid keys: {allowed}", did_you_mean(nearest))]
@@ -203,8 +207,8 @@ pub enum ConfigError {
     #[error(
         "http_addr = {http_addr}, set by {origin}, can be reached from other machines, and \
          http_token_file is not set, so anyone on the network could read and write. Set http_token_file to a \
-         file with a bearer token, require client certificates with client_ca, or set http_addr to a loopback \
-         address such as 127.0.0.1:4600"
+         file with a bearer token, turn on auto_tls, require client certificates with client_ca, or set \
+         http_addr to a loopback address such as 127.0.0.1:4600"
     )]
     TokenMissing {
         /// The address.

@@ -119,7 +119,7 @@ impl EtcdFlags {
     /// It also returns one if `--listen-client-urls` has only a Unix socket, and the TCP port that the node opens anyway would
     /// be unprotected.
     pub(crate) fn contradiction(&self, config: &Config) -> Option<&'static str> {
-        let (has_certificate, has_client_ca) = (config.tls_cert.is_some(), config.client_ca.is_some());
+        let (has_certificate, has_client_ca) = (config.has_tls(), config.client_ca.is_some());
         let urls = self.listen_client_urls.as_ref();
         match urls.and_then(|urls| urls.tcp.first()).map(|url| url.has_tls) {
             None if urls.is_some() && !config.authenticates_clients() => Some(

@@ -1,20 +1,10 @@
-//! The settings `initial_cluster` and `cluster_secret_file`.
-
-use std::path::PathBuf;
+//! The setting `initial_cluster`.
 
 use aspen_transport::network::address_book::host_names::HostName;
 use aspen_transport::peer::bootstrap::by_name::INITIAL_CLUSTER_MAX_COUNT;
 
-use super::error::{ConfigError, Origin};
-use super::secret_file::{self, Secret};
+use super::error::ConfigError;
 use super::{Bootstrap, Config, ControlBackend, Loaded, Paths, Storage};
-
-/// The name of the systemd credential that holds the cluster secret. It must stay stable.
-const CLUSTER_SECRET_CREDENTIAL: &str = "cluster-secret";
-
-/// The minimum length of a cluster secret: enough for 128 random bits in hexadecimal. The secret must resist offline guessing.
-/// Anyone who answers when a node connects to a host in `initial_cluster` can attempt that attack.
-const CLUSTER_SECRET_MIN_BYTES: usize = 32;
 
 impl Config {
     /// Returns the hosts in `initial_cluster`, sorted. A host without a port gets the port of `iroh_addr`.
@@ -24,37 +14,12 @@ impl Config {
         names.sort();
         names
     }
-
-    /// Returns the path of the cluster secret: the configured file, or else a systemd credential.
-    pub(super) fn cluster_secret_path(&self) -> Option<PathBuf> {
-        self.cluster_secret_file.clone().or_else(|| self.credential(CLUSTER_SECRET_CREDENTIAL))
-    }
-
-    /// Reads and validates the secret that the nodes in `initial_cluster` share. Returns `None` if `initial_cluster` is empty.
-    pub(crate) fn read_cluster_secret(&self) -> Result<Option<Secret>, ConfigError> {
-        if self.initial_cluster.is_empty() {
-            return Ok(None);
-        }
-        let path = self.cluster_secret_path().ok_or(ConfigError::ClusterSecretMissing)?;
-        let secret =
-            secret_file::read(&path, self.credentials_dir.as_deref()).map_err(ConfigError::ClusterSecret)?;
-        let text = secret.expose();
-        if text.len() < CLUSTER_SECRET_MIN_BYTES || !text.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return Err(ConfigError::ClusterSecretUnfit { path, min_bytes: CLUSTER_SECRET_MIN_BYTES });
-        }
-        Ok(Some(secret))
-    }
 }
 
 pub(super) fn check(loaded: &Loaded) -> Result<(), ConfigError> {
     let config = &loaded.config;
     if config.initial_cluster.is_empty() {
-        // Refuse `cluster_secret_file` without `initial_cluster`, because the secret alone is not enough to rejoin a cluster.
-        // Without the list of hosts, a node that lost its data would start a new single-node cluster.
-        return match loaded.origin("cluster_secret_file") {
-            Origin::Default => Ok(()),
-            _ => Err(loaded.refused("cluster_secret_file", "initial_cluster is not set")),
-        };
+        return Ok(());
     }
     check_names(config).map_err(|reason| loaded.refused("initial_cluster", reason))?;
     let conflicts = [
@@ -72,7 +37,7 @@ pub(super) fn check(loaded: &Loaded) -> Result<(), ConfigError> {
     if let Some((_, reason)) = conflicts.into_iter().find(|(applies, _)| *applies) {
         return Err(loaded.refused("initial_cluster", reason));
     }
-    config.read_cluster_secret().map(drop)
+    Ok(())
 }
 
 fn check_names(config: &Config) -> Result<(), String> {

@@ -52,9 +52,9 @@ pub const KEYS: &[Key] = &[
     Key::new("http_addr", Kind::Text, Default::Text("127.0.0.1:4600"))
         .allows("an IP address or localhost, and a port, such as 127.0.0.1:4600 or [::1]:4600")
         .description("The address of the client port, which serves the HTTP API, etcd's API and the web \
-            console. An address other than loopback requires `http_token_file` or `client_ca`.")
+            console. An address other than loopback requires `auto_tls`, `http_token_file` or `client_ca`.")
         .flag("--http-addr IP:PORT", "Address for HTTP and gRPC clients. Any but loopback requires \
-            --http-token-file or --client-ca [default: {default}]"),
+            --auto-tls, --http-token-file or --client-ca [default: {default}]"),
     Key::new("extra_http_addrs", Kind::List, Default::EmptyList)
         .allows("addresses like http_addr, such as [::1]:4600 or http://127.0.0.1:2379")
         .description("Further addresses that serve the same as `http_addr`, under the same rules. On a node \
@@ -81,14 +81,16 @@ pub const KEYS: &[Key] = &[
         .allows("up to 16 URLs with a scheme, a host and a port, such as https://berlin.example.com:4600")
         .description("The URLs that etcd's member list shows for this node. If the list is empty, the node \
             advertises `http_addr`, with an address of this machine in place of `0.0.0.0` or `[::]`. Other \
-            members leave out a loopback address that several machines use.")
+            members leave out a loopback address that several machines use. With `auto_tls`, a node on \
+            `0.0.0.0` or `[::]` advertises the host of its entry in `initial_cluster` or `peers`.")
         .flag("--advertise-client-urls URL,...", "Comma-separated URLs that the member list shows for this \
             node, such as `https://berlin.example.com:4600` [default: --http-addr, with an address of this \
             machine in place of 0.0.0.0]"),
     Key::new("allowed_hosts", Kind::List, Default::EmptyList)
         .allows("host names without a port, such as aspen.internal, or * for all")
         .description("Additional host names that a node without a token accepts in requests. It always \
-            accepts localhost, IP addresses, its advertised names and the names in its TLS certificate.")
+            accepts localhost, IP addresses, its advertised names and the names in its TLS certificate. \
+            With `auto_tls`, the certificate has these names too.")
         .flag("--allowed-hosts NAME,...", "Comma-separated host names that a node without a token accepts, \
             or * for all. It always accepts localhost, IP addresses, its advertised names and its \
             certificate's names"),
@@ -103,10 +105,16 @@ pub const KEYS: &[Key] = &[
             lines during a rotation")
         .description("The file with the bearer token that requests must carry. During a rotation, a second \
             line holds a second valid token. If it is not set, the node uses the systemd credential \
-            `http-token`; without that, it requires no token.")
+            `http-token`; without that, it requires no token, unless `auto_tls` derives one.")
         .flag("--http-token-file FILE", "File with the bearer token that clients must send, with mode 0600 \
             [default: the systemd credential http-token, or no token]")
         .reloadable(),
+    Key::new("auto_tls", Kind::Bool, Default::No)
+        .allows("true or false")
+        .description("Whether the cluster secret secures the client port. The node derives a CA from the \
+            secret, issues and renews its own certificate, and refuses plain HTTP. It also derives its token, \
+            unless it has a token file. `aspen ca` prints the CA's certificate. It excludes `tls_cert`.")
+        .flag("--auto-tls", "Serve TLS and require a token, both derived from the cluster secret"),
     Key::new("tls_cert", Kind::Text, Default::Unset { example: r#""/etc/aspen/cert.pem""# })
         .allows("the path of a PEM file with a certificate, together with tls_key")
         .description("The TLS certificate of the client port, followed by any intermediate certificates. \
@@ -118,7 +126,7 @@ pub const KEYS: &[Key] = &[
         .description("The private key of `tls_cert`. The node reloads the file when it changes.")
         .flag("--tls-key FILE", "PEM file with the private key of --tls-cert"),
     Key::new("client_ca", Kind::Text, Default::Unset { example: r#""/etc/aspen/clients.pem""# })
-        .allows("the path of a PEM file with CA certificates, together with tls_cert")
+        .allows("the path of a PEM file with CA certificates, together with tls_cert or auto_tls")
         .description("The CAs for client certificates. If it is set, every client must present a \
             certificate that one of them has signed.")
         .flag("--client-ca FILE", "PEM file with CA certificates; every client must present a certificate \
@@ -243,12 +251,13 @@ pub const KEYS: &[Key] = &[
         .reloadable(),
     Key::new("cluster_secret_file", Kind::Text,
             Default::Unset { example: r#""/run/secrets/aspen-cluster-secret""# })
-        .allows("the path of a file with mode 0600 that holds 32 or more random ASCII characters, together \
-            with initial_cluster")
-        .description("The file with the secret that the nodes of `initial_cluster` share. Anyone who has it \
-            can become a member. If it is not set, the node uses the systemd credential `cluster-secret`.")
-        .flag("--cluster-secret-file FILE", "File with the secret that the nodes of --initial-cluster \
-            share, with mode 0600 [default: the systemd credential cluster-secret]")
+        .allows("the path of a file with mode 0600 that holds one line of 32 or more random ASCII characters, \
+            or two during a change, together with initial_cluster or auto_tls")
+        .description("The file with the secret that the members share. With `initial_cluster`, anyone who has \
+            it can become a member, and with `auto_tls` an administrator. Of two lines, the node uses the first \
+            and accepts both. If it is not set, the node uses the systemd credential `cluster-secret`.")
+        .flag("--cluster-secret-file FILE", "File with the members' secret for --initial-cluster and \
+            --auto-tls, with mode 0600 [default: the systemd credential cluster-secret]")
         .reloadable(),
     Key::new("join_ticket_file", Kind::Text,
             Default::Unset { example: r#""/run/secrets/aspen-join-ticket""# })

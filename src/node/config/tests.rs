@@ -593,6 +593,7 @@ fn every_key_can_be_set_by_the_environment() {
     }
 }
 
+mod auto_tls;
 mod etcd;
 mod initial_cluster;
 mod keys;

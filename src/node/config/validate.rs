@@ -14,7 +14,7 @@ use super::keys::KEYS;
 use super::secret_file::{self, Secret};
 use super::{
     Config, ControlBackend, HTTP_TOKEN_CREDENTIAL, Loaded, Paths, PeerSetting, Relay, Storage,
-    client_sockets, hiqlite, initial_cluster, print, schema, users,
+    client_sockets, cluster_secret, hiqlite, initial_cluster, print, schema, users,
 };
 use crate::logging;
 
@@ -31,6 +31,7 @@ pub(super) fn check(
     check_text(loaded, validate_peer)?;
     check_raft(loaded)?;
     initial_cluster::check(loaded)?;
+    cluster_secret::check(loaded)?;
     check_etcd_cluster(loaded)?;
     users::check(loaded)?;
     if config.control_backend == ControlBackend::Hiqlite {
@@ -209,12 +210,14 @@ fn check_http(loaded: &Loaded) -> Result<(), ConfigError> {
     match (tls_cert, tls_key, client_ca) {
         (Some(_), None, _) => return Err(loaded.refused("tls_cert", "tls_key is not set")),
         (None, Some(_), _) => return Err(loaded.refused("tls_key", "tls_cert is not set")),
-        (None, None, Some(_)) => return Err(loaded.refused("client_ca", "tls_cert is not set")),
+        (None, None, Some(_)) if !loaded.config.auto_tls => {
+            return Err(loaded.refused("client_ca", "tls_cert is not set, and auto_tls is off"));
+        }
         _ => {}
     }
     let Some(path) = loaded.config.http_token_path() else {
         // `to_canonical` makes an IPv4 loopback address count as loopback even in its IPv6 form (`::ffff:127.0.0.1`).
-        if !http_addr.ip().to_canonical().is_loopback() && client_ca.is_none() {
+        if !http_addr.ip().to_canonical().is_loopback() && !loaded.config.authenticates_clients() {
             return Err(ConfigError::TokenMissing {
                 http_addr: *http_addr,
                 origin: loaded.origin("http_addr"),

@@ -8,7 +8,11 @@ use aspen_model::{ClusterStatus, NodeState, Peer, ROOT};
 use aspen_store::suggest::{quoted, quoted_absolute};
 use aspen_transport::secret_file;
 
-use crate::config::{Config, Loaded, Origin};
+use crate::config::{Config, Loaded, Origin, UNIT_SETTINGS_DIR};
+
+/// The files into which the suggested commands write what `auto_tls` derives.
+const CA_FILE: &str = "aspen-ca.pem";
+const TOKEN_FILE: &str = "aspen-token";
 
 /// The startup banner that a node prints: its identity, its addresses, and `aspen` commands to try next.
 #[derive(Clone, Debug)]
@@ -24,6 +28,8 @@ pub struct Banner {
     /// The node's settings file, if the `aspen` command can connect over TLS with that file alone. The suggested commands then
     /// name this file instead of using `tls_flags`.
     pub tls_settings: Option<PathBuf>,
+    /// The file with the cluster secret, if the node has `auto_tls`.
+    pub auto_tls_secret: Option<PathBuf>,
     /// The file with the token that the HTTP API requires from clients.
     pub token_file: Option<PathBuf>,
     /// The login flags for the suggested `aspen` commands, or `None` if no login is needed.
@@ -70,6 +76,7 @@ impl fmt::Display for Banner {
         let url = match (http_addr.ip().is_unspecified(), tls_flags.is_some()) {
             (false, _) => url,
             (true, false) => format!("http://{}", reachable(*http_addr)),
+            (true, true) if self.auto_tls_secret.is_some() => format!("https://{}", reachable(*http_addr)),
             (true, true) => format!("https://NAME_IN_CERTIFICATE:{}", http_addr.port()),
         };
         writeln!(f, "  console     {url}/")?;
@@ -93,7 +100,7 @@ impl Banner {
     /// name if the settings give root no password file. Returns `None` if authentication is off, or if the node has a token,
     /// which needs no login.
     pub(crate) fn login_flags(config: &Config) -> Option<String> {
-        if !config.auth_enabled || config.http_token_path().is_some() {
+        if !config.auth_enabled || config.has_token() {
             return None;
         }
         Some(match config.users.get(ROOT).and_then(|root| config.password_path(root)) {
@@ -105,21 +112,34 @@ impl Banner {
         })
     }
 
-    /// The TLS flags for the `aspen` commands that the banner suggests, or `None` without TLS. `--ca-cert` names the node's own
-    /// certificate, because the node does not know the file of its CA.
+    /// The TLS flags for the `aspen` commands that the banner suggests, or `None` without TLS. With `tls_cert`,
+    /// `--ca-cert` names the node's own certificate, because the node does not know the file of its CA.
     pub(crate) fn tls_flags(config: &Config) -> Option<String> {
         let client = if config.client_ca.is_some() { " --cert FILE --cert-key FILE" } else { "" };
+        if config.auto_tls {
+            let token = config.http_token_path().is_none().then(|| format!(" --token-file {TOKEN_FILE}"));
+            return Some(format!(" --ca-cert {CA_FILE}{client}{}", token.unwrap_or_default()));
+        }
         Some(format!(" --ca-cert {}{client}", quoted_absolute(config.tls_cert.as_ref()?)))
     }
 
     /// Returns the path of the node's settings file, if the node uses TLS and that file has all that the `aspen` command needs
     /// to connect to the node.
     pub(crate) fn tls_settings(settings: &Loaded) -> Option<PathBuf> {
-        let Origin::File(file) = settings.origin("tls_cert") else { return None };
-        let Config { tls_cert, client_ca, unix_socket, .. } = &settings.config;
+        let Config { auto_tls, cluster_secret_file, tls_cert, client_ca, unix_socket, .. } = &settings.config;
+        let origin = settings.origin(if *auto_tls { "auto_tls" } else { "tls_cert" });
+        let Origin::File(file) = origin else { return None };
+        let is_found = match cluster_secret_file {
+            _ if !auto_tls => tls_cert.as_ref()?.is_absolute(),
+            Some(path) => {
+                path.is_absolute() && matches!(settings.origin("cluster_secret_file"), Origin::File(_))
+            }
+            // The command knows only the credentials of the systemd unit.
+            None => file.starts_with(UNIT_SETTINGS_DIR),
+        };
         let has_address = matches!(settings.origin("http_addr"), Origin::File(_) | Origin::Default);
         let is_admitted = client_ca.is_none() || unix_socket.is_some();
-        (has_address && is_admitted && tls_cert.as_ref()?.is_absolute()).then_some(file)
+        (has_address && is_admitted && is_found).then_some(file)
     }
 
     /// Writes the commands to try next.
@@ -132,6 +152,14 @@ impl Banner {
             Some(file) => format!("ASPEN_CONFIG={} aspen{token}", quoted_absolute(file)),
             None => format!("aspen --addr {}{tls}{token}", quoted(addr)),
         };
+        if let (Some(secret), None) = (&self.auto_tls_secret, &self.tls_settings) {
+            let secret = quoted_absolute(secret);
+            writeln!(f, "\nDerive the files for the command line:")?;
+            writeln!(f, "  aspen ca --cluster-secret-file {secret} >{CA_FILE}")?;
+            if self.token_file.is_none() {
+                writeln!(f, "  (umask 077; aspen token --cluster-secret-file {secret} >{TOKEN_FILE})")?;
+            }
+        }
         if self.status.state != NodeState::WaitingForInit {
             let aspen = aspen + self.login.as_deref().unwrap_or_default();
             writeln!(f, "\nTry:")?;

@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use aspen_access::unix_socket::SocketFile;
 use aspen_access::{AccessList, Configured, listener};
-use aspen_api::{ClientListener, Tls, TlsPaths};
+use aspen_api::{ClientListener, OwnCertificate, Tls, TlsSource};
+use aspen_client::tls::CaFile;
 use aspen_client::token::HttpToken;
 use aspen_model::Founders;
 use aspen_service::members::stored_admission;
@@ -24,6 +25,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::peers::{book, check_id, founders, listed_id};
+use crate::auto_tls;
 use crate::config::{Config, ExtraAddr};
 use crate::data_dir::{DataDir, HIQLITE_DIR};
 use crate::declaration::MemberSettings;
@@ -121,7 +123,7 @@ impl Resources {
         // Load the token, password and TLS files now, so that a mistake shows before the node waits for its cluster or uses up
         // its join ticket.
         let access = AccessList::new(configured_access(&config)?);
-        let tls = load_tls(&config)?;
+        let mut tls = load_tls(&config)?;
         medium.claim(&config, data_dir.path(), ticket.is_some())?;
         refuse_missing_metadata(&medium, data_dir.path())?;
         let ticket =
@@ -137,6 +139,10 @@ impl Resources {
         let founders = founders(&config, &metadata)?;
         let settings = endpoint_settings(&config, &identity, reach, http_addr, access.clone());
         let endpoint = Box::pin(NodeEndpoint::bind(settings, metadata.clone(), book)).await?;
+        let members = watch::Sender::new(members);
+        if config.auto_tls {
+            tls = Some(auto_tls::start(members.subscribe(), metadata.clone(), endpoint.clone())?);
+        }
 
         let resources = Self {
             memory: crate::memory::sizes(&config),
@@ -146,7 +152,7 @@ impl Resources {
             metadata,
             endpoint,
             founders,
-            members: watch::Sender::new(members),
+            members,
             repaired,
             access,
             tls,
@@ -182,9 +188,14 @@ pub(crate) fn refuse_missing_metadata(medium: &Medium, dir: &Path) -> Result<(),
 /// Reads the token and password files that the settings name. Returns the tokens, clients and users that may access the node.
 /// This function blocks.
 pub(crate) fn configured_access(config: &Config) -> Result<Configured, NodeError> {
-    let file = config.read_http_token()?;
-    let tokens: Result<Vec<_>, _> =
-        file.iter().flat_map(|file| file.expose().lines()).map(HttpToken::new).collect();
+    let lines: Vec<String> = match config.read_http_token()? {
+        Some(file) => file.expose().lines().map(str::to_owned).collect(),
+        None if config.auto_tls => {
+            config.read_cluster_secret()?.expect("auto_tls requires a secret").tokens()
+        }
+        None => Vec::new(),
+    };
+    let tokens: Result<Vec<_>, _> = lines.iter().map(String::as_str).map(HttpToken::new).collect();
     let invalid = |source| NodeError::Token { path: config.http_token_path().unwrap_or_default(), source };
     Ok(Configured {
         tokens: tokens.map_err(invalid)?,
@@ -193,12 +204,15 @@ pub(crate) fn configured_access(config: &Config) -> Result<Configured, NodeError
     })
 }
 
-/// Loads the TLS certificate, key and client CA that the settings name. Returns `None` if TLS is not configured. This function blocks.
+/// Loads the TLS certificate, key and client CA that the settings name. Returns `None` if they name no certificate,
+/// but checks the client CA even then, for `auto_tls`. This function blocks.
 pub(crate) fn load_tls(config: &Config) -> Result<Option<Tls>, NodeError> {
     let (Some(certificate), Some(key)) = (config.tls_cert.clone(), config.tls_key.clone()) else {
+        config.client_ca.as_deref().map(CaFile::read).transpose()?;
         return Ok(None);
     };
-    Ok(Some(Tls::load(TlsPaths { certificate, key, client_authorities: config.client_ca.clone() })?))
+    let own = OwnCertificate::Files { certificate, key };
+    Ok(Some(Tls::load(TlsSource { own, client_authorities: config.client_ca.clone() })?))
 }
 
 pub(crate) fn read_join_ticket(config: &Config) -> Result<Option<JoinTicket>, NodeError> {

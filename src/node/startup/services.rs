@@ -17,6 +17,7 @@ use ractor::Actor;
 
 use super::raft::StartedRaft;
 use super::resources::Resources;
+use crate::auto_tls;
 use crate::error::NodeError;
 use crate::host::ProcessHost;
 use crate::supervisor::Supervision;
@@ -74,7 +75,6 @@ pub(crate) async fn start(
         None => cluster,
     });
 
-    let client_urls = resources.config.advertise_client_urls.iter().map(|url| url.as_str().to_owned());
     handler.fill(Arc::new(Agent {
         raft,
         service: services.clone(),
@@ -85,7 +85,7 @@ pub(crate) async fn start(
         hashes: actors.hashes.clone(),
         host: Box::new(host),
         started: Instant::now(),
-        client_urls: client_urls.collect(),
+        client_urls: Box::new(client_urls(resources)),
         serve_relay: resources.config.serve_relay.as_ref().map(ToString::to_string),
     }));
     let agents = Arc::new(Agents::new(actors.clone(), cluster.clone(), services.replica.clone()));
@@ -93,6 +93,15 @@ pub(crate) async fn start(
     // A failed send is ignored. It means that the actor has ended, which its supervisor reports.
     actor.cast(RaftMessage::Reconcile(Box::new(reconciler))).ok();
     Ok(StartedServices { services, cluster, actors, agents, progress })
+}
+
+/// The URLs can change while the node runs, because it may learn its entry in the list only later.
+fn client_urls(resources: &Resources) -> impl Fn() -> Vec<String> + use<> {
+    let config = resources.config.clone();
+    let http_addr = resources.http_addr;
+    let settings = resources.members.subscribe();
+    let metadata = resources.metadata.clone();
+    move || auto_tls::client_urls(&config, http_addr, &settings.borrow().own_hosts(&metadata))
 }
 
 fn waits_for(Resources { founders, metadata, .. }: &Resources) -> Option<String> {

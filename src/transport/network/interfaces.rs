@@ -55,6 +55,13 @@ pub(crate) fn current() -> Arc<[Address]> {
     subscribe().borrow().clone()
 }
 
+/// Returns up to `max_count` of this machine's current addresses, preferring those that other machines can reach.
+pub fn most_reachable(max_count: usize) -> Vec<IpAddr> {
+    let mut ranked: Vec<_> = current().iter().map(|address| (address.kind, address.net.addr())).collect();
+    ranked.sort_unstable();
+    ranked.into_iter().take(max_count).map(|(_, ip)| ip).collect()
+}
+
 /// Lists the addresses once, without starting the thread that tracks them. A client does not need that thread, because its iroh
 /// endpoint notices changes by itself.
 pub(crate) fn list() -> Vec<Address> {

@@ -35,7 +35,7 @@ const ADVICE: &[(&[&str], &str)] = &[
         "leave it out, because the disk is the limit; storage_options.disk_reserve_bytes keeps space free",
     ),
     (&["listen-client-http-urls"], "leave it out, because --listen-client-urls serves both HTTP and gRPC"),
-    (&["auto-tls", "self-signed-cert-validity"], "create a certificate, and pass --cert-file and --key-file"),
+    (&["self-signed-cert-validity"], "leave it out, because the certificate of --auto-tls renews itself"),
     (&["client-cert-file", "client-key-file"], "leave it out, because a node is never its own TLS client"),
     (
         &["client-crl-file", "client-cert-allowed-hostname"],

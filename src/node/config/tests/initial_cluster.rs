@@ -48,5 +48,5 @@ fn a_secret_that_is_missing_short_or_exposed_is_refused() {
     fs::rename(&path, dir.path().join("cluster-secret")).unwrap();
     let given = Given::env("CREDENTIALS_DIRECTORY", dir.path().to_str().unwrap())
         .and_env("ASPEN_INITIAL_CLUSTER", "a,b");
-    assert_eq!(given.config().read_cluster_secret().unwrap().unwrap().expose(), SECRET);
+    assert_eq!(given.config().read_cluster_secret().unwrap().unwrap().first_line(), SECRET);
 }

@@ -54,6 +54,11 @@ impl FromStr for HostName {
 }
 
 impl HostName {
+    /// The host name without a trailing dot, or the IP address without brackets.
+    pub fn host(&self) -> &str {
+        self.host.trim_end_matches('.')
+    }
+
     /// Parses an entry of the setting `initial_cluster`: a host name or an IP address, with an optional port that defaults to
     /// `default_port`.
     ///

@@ -11,7 +11,7 @@
 //! - A request has at most `NAME_REQUEST_MAX_BYTES`, and every wait has a timeout.
 
 pub mod caller;
-pub mod secret;
+mod secret;
 pub mod server;
 
 use aspen_membership::bootstrap::by_name::Affiliation;

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use aspen_access::cluster_secret::ClusterSecrets;
 use aspen_model::{NodeInfo, PublicKey, limits};
 use aspen_proxy::lookup::Lookup;
 use futures::future::BoxFuture;
@@ -10,7 +11,7 @@ use iroh::Endpoint;
 use iroh::endpoint::{Connection, ConnectionError, VarInt};
 use tokio::time::timeout;
 
-use super::secret::{Binding, ClusterSecret, Role};
+use super::secret::{Binding, Role};
 use super::{Answer, NAME_ANSWER_MAX_BYTES, NO_SECRET, Proved, Request, WRONG_SECRET};
 use crate::network::address_book::host_names::HostName;
 use crate::network::cause;
@@ -49,12 +50,12 @@ pub struct Caller {
     gate: DialGate,
     bind_addr: SocketAddr,
     connect_timeout: Duration,
-    secret: ClusterSecret,
+    secret: ClusterSecrets,
 }
 
 impl Caller {
     /// Creates a caller that dials from `endpoint`, and authenticates its calls with `secret`.
-    pub fn new(endpoint: &NodeEndpoint, secret: ClusterSecret) -> Self {
+    pub fn new(endpoint: &NodeEndpoint, secret: ClusterSecrets) -> Self {
         let bind_addr = endpoint.reach.bind_addr;
         let connect_timeout = endpoint.timeouts.connect;
         Self { iroh: endpoint.iroh.clone(), gate: endpoint.gate.clone(), bind_addr, connect_timeout, secret }
@@ -128,9 +129,12 @@ impl Caller {
                 Request::Admit { .. } => Duration::from_millis(limits::MEMBERSHIP_TIMEOUT_MS),
             };
             let binding = Binding::of(&connection);
-            let request = Proved { proof: self.secret.prove(Role::Caller, &binding), message: request };
+            let request =
+                Proved { proof: binding.prove(self.secret.first_line(), Role::Caller), message: request };
             let answer = match timeout(limit, exchange(&connection, &request)).await {
-                Ok(Ok(answer)) if self.secret.accepts(&answer.proof, Role::Callee, &binding) => {
+                Ok(Ok(answer))
+                    if binding.proved_line(&self.secret, &answer.proof, Role::Callee).is_some() =>
+                {
                     Ok(answer.message)
                 }
                 Ok(Ok(_)) => Err(OTHER_SECRET.to_owned()),

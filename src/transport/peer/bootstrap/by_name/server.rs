@@ -3,13 +3,14 @@
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use aspen_access::cluster_secret::ClusterSecrets;
 use aspen_access::log_throttle::LogThrottle;
 use aspen_model::PublicKey;
 use futures::future::BoxFuture;
 use iroh::endpoint::{Connection, IncomingZeroRttConnection, SendStream, VarInt};
 use tokio::time::timeout;
 
-use super::secret::{Binding, ClusterSecret, Role};
+use super::secret::{Binding, Role};
 use super::{Answer, NAME_REQUEST_MAX_BYTES, NO_SECRET, Proved, Request, WRONG_SECRET};
 use crate::WIRE_CONNECT_TIMEOUT_MS;
 use crate::ticket::node::public_key;
@@ -22,7 +23,7 @@ type Handler = Box<dyn Fn(PublicKey, Request) -> BoxFuture<'static, Answer> + Se
 
 /// Answers callers that have found this node by its host name, and that prove that they know the cluster secret.
 pub struct NameServer {
-    secret: ClusterSecret,
+    secret: ClusterSecrets,
     handler: Handler,
     refusals: Mutex<LogThrottle>,
 }
@@ -31,7 +32,7 @@ impl NameServer {
     /// Creates the server. Once a caller has proved that it knows `secret`, `handler` is called with the caller's key and
     /// request, and returns the answer.
     pub fn new<F>(
-        secret: ClusterSecret,
+        secret: ClusterSecrets,
         handler: impl Fn(PublicKey, Request) -> F + Send + Sync + 'static,
     ) -> Self
     where
@@ -50,7 +51,7 @@ impl NameServer {
         };
         let key = public_key(&connection.remote_id());
         let binding = Binding::of(connection);
-        if !self.secret.accepts(&request.proof, Role::Caller, &binding) {
+        let Some(line) = binding.proved_line(&self.secret, &request.proof, Role::Caller) else {
             connection.close(VarInt::from_u32(WRONG_SECRET), SECRET_DIFFERS.as_bytes());
             let due =
                 self.refusals.lock().expect("no code panics while it holds this lock").note(Instant::now());
@@ -58,10 +59,10 @@ impl NameServer {
                 tracing::warn!(%key, count, "rejected a node that has a different cluster secret");
             }
             return false;
-        }
+        };
         drop(slot);
         let message = (self.handler)(key, request.message).await;
-        let answer = Proved { proof: self.secret.prove(Role::Callee, &binding), message };
+        let answer = Proved { proof: binding.prove(line, Role::Callee), message };
         if write_message(&mut send, &answer).await.is_ok() {
             // Wait for the caller to close the connection, which it does once it has read the answer.
             timeout(Duration::from_millis(WIRE_CONNECT_TIMEOUT_MS), connection.closed()).await.ok();
@@ -75,7 +76,7 @@ impl NameServer {
     async fn is_proved_on(&self, connection: &IncomingZeroRttConnection) -> Option<bool> {
         let (_send, mut recv) = connection.accept_bi().await.ok()?;
         let request: Proved<Request> = read_first_within(&mut recv, NAME_REQUEST_MAX_BYTES).await.ok()?;
-        Some(self.secret.accepts(&request.proof, Role::Caller, &Binding::so_far(connection)?))
+        Some(Binding::so_far(connection)?.proved_line(&self.secret, &request.proof, Role::Caller).is_some())
     }
 }
 
