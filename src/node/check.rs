@@ -52,7 +52,8 @@ fn check_data_dir(config: &Config) -> Result<Vec<IgnoredPeer>, NodeError> {
     if dir.join(HIQLITE_DIR).exists() {
         return Err(NodeError::OtherBackend { dir: dir.to_owned(), holds: HIQLITE_DIR, backend: "hiqlite" });
     }
-    let identity = Identity::find(dir, config.secret_key_file.as_deref(), config.credentials_dir.as_deref())?;
+    let identity =
+        Identity::find(dir, config.secret_key_path().as_deref(), config.credentials_dir.as_deref())?;
     // If no key is stored, check with a newly generated key, because a real start would generate one too.
     let key = identity
         .map_or_else(|| PublicKey(*SecretKey::generate().public().as_bytes()), |own| own.public_key());

@@ -29,6 +29,7 @@ use crate::logging::LogFormat;
 mod client;
 mod client_sockets;
 mod cluster_secret;
+mod credentials;
 mod error;
 pub mod etcd;
 mod etcd_flags;
@@ -61,6 +62,7 @@ pub use aspen_transport::network::interfaces::networks::{Network, Networks};
 pub use aspen_transport::secret_file;
 pub use client::ClientSetting;
 pub use client_sockets::{ExtraAddr, SocketMode};
+pub(crate) use credentials::UNIT_SETTINGS_DIR;
 pub use error::{ConfigError, Origin};
 use etcd::variables::EtcdVariables;
 pub use flags::Flags;
@@ -81,9 +83,6 @@ const CONFIG_FILE_MAX_BYTES: u64 = 1024 * 1024;
 /// The names of the systemd credentials that hold the join ticket and the HTTP token. They must stay stable.
 const JOIN_TICKET_CREDENTIAL: &str = "join-ticket";
 const HTTP_TOKEN_CREDENTIAL: &str = "http-token";
-
-/// The directory with the settings of the systemd unit.
-pub(crate) const UNIT_SETTINGS_DIR: &str = "/etc/aspen";
 
 /// All settings of a node, after validation.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
@@ -204,6 +203,9 @@ pub struct Config {
     /// The directory of the unit's systemd credentials. Only `$CREDENTIALS_DIRECTORY` sets it.
     #[serde(skip)]
     pub credentials_dir: Option<PathBuf>,
+    /// systemd's credential store, which a check of the settings reads if it has no `credentials_dir`.
+    #[serde(skip)]
+    pub credential_store: Option<PathBuf>,
     /// The join ticket, with which a new node joins an existing cluster. It is a secret, so only the `--join` flag sets it,
     /// never the configuration file or the environment.
     #[serde(skip)]
@@ -390,6 +392,8 @@ impl Config {
 
         let mut config: Config = figment.extract().map_err(|error| bad_value(&figment, &error))?;
         config.credentials_dir = environment.credentials_dir;
+        let path = sources.flags.config.as_ref().or(environment.config_file.as_ref());
+        config.credential_store = credentials::store(sources.flags, path);
         config.join = sources.flags.settings.join.as_deref().and_then(Secret::new);
         let values = KEYS.iter().filter_map(|key| Some((key.name, set_value(&figment, key)?))).collect();
         if let Some(reason) = sources.flags.etcd.contradiction(&config) {
@@ -496,11 +500,6 @@ impl Config {
     /// Returns the path of the HTTP token: the configured file, or else a systemd credential.
     pub(crate) fn http_token_path(&self) -> Option<PathBuf> {
         self.http_token_file.clone().or_else(|| self.credential(HTTP_TOKEN_CREDENTIAL))
-    }
-
-    /// Returns the path of the systemd credential with this name, if the unit has it.
-    fn credential(&self, name: &str) -> Option<PathBuf> {
-        self.credentials_dir.as_ref().map(|dir| dir.join(name)).filter(|path| path.exists())
     }
 }
 

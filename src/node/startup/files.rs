@@ -15,7 +15,7 @@ pub(crate) fn check_files(config: &Config) -> Result<Configured, NodeError> {
     let access = configured_access(config)?;
     load_tls(config)?;
     if config.control_backend == ControlBackend::Raft {
-        Identity::configured(config.secret_key_file.as_deref(), config.credentials_dir.as_deref())
+        Identity::configured(config.secret_key_path().as_deref(), config.credentials_dir.as_deref())
             .map_err(NodeError::SecretKeyFile)?;
     }
     if let Some(path) = &config.unix_socket {
