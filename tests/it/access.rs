@@ -2,6 +2,7 @@
 
 mod administration;
 mod audit;
+mod auto_tls;
 mod connect;
 mod declared;
 mod etcd_answers;

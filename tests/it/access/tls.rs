@@ -30,12 +30,12 @@ use crate::support::node::Node;
 use crate::support::tunnel::aspen;
 use crate::support::{eventually, wait_until};
 
-const VALID: i32 = 2100;
+pub(super) const VALID: i32 = 2100;
 const EXPIRED: i32 = 2001;
 
 const CA: IsCa = IsCa::Ca(BasicConstraints::Unconstrained);
 
-struct Authority(CertifiedIssuer<'static, KeyPair>);
+pub(super) struct Authority(CertifiedIssuer<'static, KeyPair>);
 
 fn named(name: &str) -> CertificateParams {
     let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
@@ -45,7 +45,7 @@ fn named(name: &str) -> CertificateParams {
 
 impl Authority {
     /// Writes its certificate to the file `name`.
-    fn new(dir: &Path, name: &str) -> Self {
+    pub(super) fn new(dir: &Path, name: &str) -> Self {
         let mut params = named(name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
@@ -54,7 +54,7 @@ impl Authority {
     }
 
     /// Writes the files `name` and `name.key`.
-    fn issue(&self, dir: &Path, name: &str, until_year: i32) {
+    pub(super) fn issue(&self, dir: &Path, name: &str, until_year: i32) {
         let (mut params, key) = (named(name), KeyPair::generate().unwrap());
         params.not_after = date_time_ymd(until_year, 1, 1);
         write_secret(&dir.join(name), &params.signed_by(&key, &self.0).unwrap().pem());

@@ -50,11 +50,18 @@ impl Clock {
     }
 
     pub(crate) fn node(&self, id: u64, flags: &[&str]) -> Node {
-        Node::new(id, self.file.parent().unwrap(), flags)
-            .with_env("LD_PRELOAD", self.library.to_str().unwrap())
-            .with_env("FAKETIME_TIMESTAMP_FILE", self.file.to_str().unwrap())
-            .with_env("FAKETIME_CACHE_DURATION", "1")
-            .with_env("FAKETIME_DONT_FAKE_MONOTONIC", "1")
+        let node = Node::new(id, self.file.parent().unwrap(), flags);
+        self.variables().into_iter().fold(node, |node, (name, value)| node.with_env(name, value))
+    }
+
+    /// The environment in which a process has this clock.
+    pub(crate) fn variables(&self) -> [(&str, &str); 4] {
+        [
+            ("LD_PRELOAD", self.library.to_str().unwrap()),
+            ("FAKETIME_TIMESTAMP_FILE", self.file.to_str().unwrap()),
+            ("FAKETIME_CACHE_DURATION", "1"),
+            ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
+        ]
     }
 
     /// Sets the clock, and waits until a node has seen that.
