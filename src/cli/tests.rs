@@ -35,8 +35,9 @@ where
     let address = listener.local_addr().unwrap().to_string();
     let router = Router::new().fallback(async move |uri: Uri, body: Bytes| {
         let body = serde_json::from_slice(&body).unwrap_or(Json::Null);
-        // A write is preceded by a read that asks for the revision alone.
-        let asks_for_revision = body["get"]["key"] == json!(base64(b"\0"));
+        // A write or a demotion is preceded by a request for the revision alone.
+        let asks_for_revision =
+            uri == "/health?serializable=true" || body["get"]["key"] == json!(base64(b"\0"));
         let (status, reply) = if asks_for_revision { found(&[], false) } else { answer(uri.path(), &body) };
         (StatusCode::from_u16(status).unwrap(), axum::Json(reply))
     });

@@ -52,7 +52,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use hyper::Method;
+use hyper::{Method, StatusCode};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -451,15 +451,17 @@ impl KvClient {
     /// retried write by its client session, but it forgets old sessions. For an unknown session, it needs that revision to
     /// distinguish a new write from a retry.
     async fn learn_a_revision(&self, deadline: Deadline) -> Result<(), ClientError> {
-        let read = RangeRequest { serializable: true, ..RangeRequest::get(next_key(b"")) };
-        match self.read_until(read, deadline).await {
-            // The client may lack the permission to read this key. It then takes the revision from the health check.
-            Err(ClientError::Refused { error, .. }) if error.code == "permission_denied" => {
-                self.note_revision(Revision(self.health().await?.revision));
-                Ok(())
-            }
-            result => result.map(drop),
+        #[derive(Deserialize)]
+        struct Health {
+            revision: u64,
         }
+        // The health check needs no permission. A read of a key might be denied, and the node would log that.
+        let call =
+            Call::new(Method::GET, "/health?serializable=true", Bytes::new(), Repeat::Concurrently, deadline);
+        let health: Health =
+            self.send(Call { also_answer: Some(StatusCode::SERVICE_UNAVAILABLE), ..call }).await?;
+        self.note_revision(Revision(health.revision));
+        Ok(())
     }
 
     /// Sends a write in the client session of `slot`. The session lets the cluster recognize retries and apply the write only once.

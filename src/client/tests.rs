@@ -13,7 +13,7 @@ use aspen_model::json::{ErrorBody, OTHER_CLUSTER};
 use aspen_model::{KvError, LeaderHint, MembershipChange, NodeId, RestoreId, RestoreStep};
 use axum::Router;
 use axum::body::Bytes as Body;
-use hyper::{HeaderMap, StatusCode};
+use hyper::{HeaderMap, StatusCode, Uri};
 use serde_json::{Value as Json, json};
 use tokio::net::TcpListener;
 use tokio::sync::Notify;
@@ -68,11 +68,11 @@ impl FakeNode {
         let acts = Arc::new(Mutex::new(acts.into_iter().collect::<VecDeque<_>>()));
         let meant_for: Arc<Mutex<Vec<Option<ClusterId>>>> = Arc::default();
         let (seen, meant) = (requests.clone(), meant_for.clone());
-        let router = Router::new().fallback(async move |headers: HeaderMap, body: Body| {
+        let router = Router::new().fallback(async move |uri: Uri, headers: HeaderMap, body: Body| {
             let request = serde_json::from_slice(&body).unwrap_or(Json::Null);
             // A client reads a revision before its first write. That read is not recorded, and uses no act.
-            if request["consistency"] == "stale" {
-                let found = json!({"revision": FIRST_SEEN, "kvs": [], "more": false});
+            if uri == "/health?serializable=true" {
+                let found = json!({"revision": FIRST_SEEN});
                 return (StatusCode::OK, HeaderMap::new(), axum::Json(found));
             }
             seen.lock().unwrap().push(request);

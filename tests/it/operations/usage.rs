@@ -178,6 +178,28 @@ async fn du_adds_up_keys_and_their_history_until_it_is_compacted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn allowed_commands_of_a_client_with_a_prefix_log_no_denial() {
+    let cluster = Cluster::start(1, &[]).await;
+    let node = &cluster.nodes[0];
+    let token = add_client(node, "app");
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, &token).unwrap();
+    for command in [
+        "put app/a 1",
+        "put app/b 1 --if-absent --ttl 10m",
+        "range --prefix app/",
+        "history app/a",
+        "lock app/lock -- true",
+        "del --prefix app/",
+    ] {
+        node.aspen(&format!("--token-file {} {command}", file.path().display()));
+    }
+    post(node.http(), &token, "/write", &json!({"put": {"key": "other", "value": "1"}}));
+    wait_until("the real denial is logged", || has_line(node, &["denied a request", "other"]));
+    assert_eq!(node.log().matches("denied a request").count(), 1, "{}", node.log());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn slow_and_denied_requests_are_logged_at_a_bounded_rate_without_values() {
     let cluster = Cluster::start(1, &[]).await;
     let node = &cluster.nodes[0];
