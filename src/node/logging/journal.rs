@@ -13,9 +13,11 @@ use aspen_client::printable;
 use aspen_store::mutex::lock;
 use tracing::field::{Field, Value, Visit};
 use tracing::{Event, Metadata, Subscriber};
+use tracing_subscriber::fmt::{FormatFields, format};
 use tracing_subscriber::layer::{Context, Layered};
 use tracing_subscriber::{Layer, Registry};
 
+use super::escaped::EscapedFields;
 use super::writer::Writer;
 
 /// The prefix of each field's name in the journal.
@@ -55,6 +57,13 @@ impl<S: Subscriber> Layer<S> for Journal {
         let mut line =
             Line { metadata, common: *lock(&self.common), values: vec![None; metadata.fields().len()] };
         event.record(&mut line);
+        // Plain `journalctl` shows only the message, so the message includes the fields, as in the text log.
+        let mut text = String::new();
+        if let Some(message) = metadata.fields().field("message")
+            && EscapedFields.format_fields(format::Writer::new(&mut text), event).is_ok()
+        {
+            line.values[message.index()] = Some(text);
+        }
         let socket = self.socket.clone();
         self.writer.line(move || lock(&socket).send(&line));
     }

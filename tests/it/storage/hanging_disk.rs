@@ -170,6 +170,8 @@ fn a_node_serves_while_journald_hangs() {
         let length = journal.recv(&mut line).ok()?;
         Some(String::from_utf8_lossy(&line[..length]).into_owned())
     });
-    assert!(lines.any(|line| line.contains("ASPEN_ROUTE") && line.contains("/livez")), "fields arrive");
+    let request =
+        lines.find(|line| line.contains("ASPEN_ROUTE") && line.contains("/livez")).expect("fields arrive");
+    assert!(request.contains(" route="), "the message has the fields too: {request}");
     assert!(lines.any(|line| line.contains("log lines because the log output was blocked")));
 }
