@@ -204,7 +204,9 @@ impl ClientError {
             Self::Unreachable { reason, .. } if is_denial(reason) => {
                 "add this user to the socket's group and log in again, or use sudo. The node's setting `unix_socket_group` gives the socket a group"
             }
-            Self::Unreachable { tried, .. } if tried.iter().any(Address::has_tls) => {
+            Self::Unreachable { tried, reason, .. }
+                if tried.iter().any(Address::has_tls) && !is_absence(reason) =>
+            {
                 "check that the nodes serve TLS at these addresses, that their CA is trusted (--ca-cert), and that they accept this client's certificate if they require one (--cert)"
             }
             Self::Unreachable { .. } => {
@@ -273,6 +275,11 @@ impl ClientError {
         }
         self
     }
+}
+
+/// Whether `reason`, the message of a failed attempt, shows that no server answered. TLS cannot be the cause then.
+fn is_absence(reason: &str) -> bool {
+    ["tcp connect error", "dns error", "timed out"].iter().any(|cause| reason.contains(cause))
 }
 
 fn each(known: &[(Address, ClusterId)]) -> String {

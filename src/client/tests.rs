@@ -171,6 +171,17 @@ async fn dead_member_is_passed_over_and_not_asked_again() {
 }
 
 #[tokio::test]
+async fn only_a_server_that_answers_causes_advice_on_tls() {
+    let plain = FakeNode::start([]).await;
+    for (address, advice) in [(dead().await, "the nodes are running"), (plain.address, "serve TLS")] {
+        let address: Address = format!("https://{address}").parse().unwrap();
+        let client = KvClient::builder().addresses([address]).impatient().build().unwrap();
+        let error = client.get("a").await.unwrap_err();
+        assert!(error.action().contains(advice), "{error}: {}", error.action());
+    }
+}
+
+#[tokio::test]
 async fn leader_that_a_node_names_is_asked_next() {
     let leader = FakeNode::start([written(1)]).await;
     let hint = LeaderHint { node_id: NodeId(2), http_addr: Some(leader.address) };
