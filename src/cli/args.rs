@@ -17,13 +17,12 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use aspen_client::tls::{Connector, TlsFiles};
-use aspen_client::{Address, BuildError, Login};
+use aspen_client::{Address, Login};
 use aspen_model::ClusterId;
 use clap::builder::{NonEmptyStringValueParser, PathBufValueParser, TypedValueParser};
 use clap::{Parser, Subcommand};
 
-pub use self::access::{AddClientArgs, ClientCommand, ConnectArgs};
+pub use self::access::{AddClientArgs, ClientCommand, ConnectArgs, SecretArgs};
 pub use self::backup::{BackupArgs, SourceArgs};
 pub use self::bench::BenchArgs;
 pub use self::cluster::{
@@ -39,7 +38,7 @@ pub use self::restore::{RestoreArgs, RestoreUsers};
 pub use self::undo::UndoArgs;
 pub use self::usage::{DuArgs, TopArgs};
 pub use self::users::{Access, AccountArgs, AuthCommand, PermittedKeys, RoleCommand, UserCommand};
-use crate::local_node::{DEFAULT_ADDR, LocalNode};
+use crate::local_node::DEFAULT_ADDR;
 
 /// Command-line client for Aspen, a replicated key-value store.
 #[derive(Debug, Parser)]
@@ -95,8 +94,8 @@ pub struct Globals {
     #[arg(skip)]
     pub(crate) login: Option<Login>,
 
-    /// PEM file with the CA certificates for the https:// addresses in --addr [default: the local node's certificate for
-    /// that node, and otherwise the system's CAs]
+    /// PEM file with the CA certificates for the https:// addresses in --addr [default: on a member with auto_tls, the
+    /// cluster's CA; otherwise the local node's certificate for that node, and the system's CAs for others]
     #[arg(long, global = true, env = "ASPEN_CA_CERT", value_name = "FILE", alias = "cacert", value_parser = home_path())]
     pub ca_cert: Option<PathBuf>,
 
@@ -136,59 +135,6 @@ Examples:
   aspen get greeting
   aspen range --prefix config/ --json
   aspen --addr http://10.0.0.1:4600,http://10.0.0.2:4600 member list";
-
-impl Globals {
-    pub(super) fn tls_files(&self) -> TlsFiles {
-        let identity = self.cert.clone().map(|cert| (cert.clone(), self.cert_key.clone().unwrap_or(cert)));
-        TlsFiles { authorities: self.ca_cert.clone(), identity }
-    }
-
-    /// Returns the node on this machine, if the command is directed at it. That is the case if `--addr` is not given, or has
-    /// only that node's address.
-    pub(super) fn local_node(&self) -> Option<LocalNode> {
-        match &self.addr[..] {
-            [] => Some(LocalNode::find()),
-            [address] => Some(LocalNode::find()).filter(|node| node.listens_at(address)),
-            _ => None,
-        }
-    }
-
-    /// Returns the addresses from `--addr`, or by default that of the local node.
-    pub(super) fn addresses(&self) -> Vec<Address> {
-        // Use `--addr` as given, but take the address from the local node's settings in two cases:
-        //
-        // - `--addr` is absent.
-        // - `--addr` names the local node without `https://`, although that node uses TLS.
-        let lacks_tls = |node: &LocalNode| self.addr.iter().all(|given| node.has_tls() && !given.has_tls());
-        let Some(node) = self.local_node().filter(lacks_tls) else { return self.addr.clone() };
-        match node.socket_instead_of_port() {
-            Some(socket) if self.cert.is_none() => vec![socket],
-            _ if node.certificate().is_some() => vec![node.address()],
-            _ => vec![node.certified_address()],
-        }
-    }
-
-    /// Returns the connector that opens connections to [`Self::addresses`].
-    pub(super) fn connector(&self) -> Result<Connector, BuildError> {
-        Ok(match self.pinned_certificate() {
-            Some(certificate) => Connector::pinned(&self.tls_files(), &certificate)?,
-            None => Connector::new(&self.tls_files(), &self.addresses())?,
-        })
-    }
-
-    /// Returns a copy of these flags with every address except `address` removed from `--addr`.
-    pub(super) fn only(&self, address: &Address) -> Self {
-        Self { addr: self.addr.iter().filter(|given| *given == address).cloned().collect(), ..self.clone() }
-    }
-
-    /// Returns the path of the local node's certificate, if the command is directed at that node. The client then accepts only
-    /// this certificate. Returns `None` if the user gives both an `https://` address and `--ca-cert`, because the node is then
-    /// verified against that CA.
-    fn pinned_certificate(&self) -> Option<PathBuf> {
-        let is_checked_by_ca = self.ca_cert.is_some() && self.addr.iter().any(Address::has_tls);
-        self.local_node().filter(|_| !is_checked_by_ca)?.certificate()
-    }
-}
 
 /// A command.
 #[derive(Debug, Subcommand)]
@@ -264,6 +210,12 @@ pub enum Command {
     /// Add, list and revoke clients, each with its own key or token and its own permissions
     #[command(subcommand)]
     Client(ClientCommand),
+    /// Print the certificate of the CA that auto_tls derives from the cluster secret; no node has to run
+    #[command(after_help = access::CA_HELP)]
+    Ca(SecretArgs),
+    /// Print the local node's token, which permits everything; no node has to run
+    #[command(after_help = access::TOKEN_HELP)]
+    Token(SecretArgs),
     /// Add, list and delete users, and set their passwords and roles
     #[command(subcommand, after_help = users::HELP)]
     User(UserCommand),
@@ -346,7 +298,7 @@ impl Command {
     /// Whether this command contacts the nodes of `--addr`. Offline commands, such as the check of a backup file, do not.
     pub(super) fn uses_addresses(&self) -> bool {
         match self {
-            Self::Completion { .. } | Self::Connect(_) => false,
+            Self::Completion { .. } | Self::Connect(_) | Self::Ca(_) | Self::Token(_) => false,
             Self::Get(GetArgs { state, .. })
             | Self::Range(RangeArgs { state, .. })
             | Self::Export(ExportArgs { state, .. }) => state.offline.backup.is_none(),

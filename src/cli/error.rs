@@ -2,6 +2,7 @@
 
 pub(crate) mod connect;
 pub(crate) mod edit;
+pub(crate) mod local_node;
 pub(crate) mod password;
 
 use std::io;
@@ -22,7 +23,9 @@ use bytesize::ByteSize;
 
 use self::connect::ConnectError;
 use self::edit::EditError;
+use self::local_node::LocalNodeError;
 use self::password::PasswordError;
+use crate::args::Globals;
 use crate::hints::quoted;
 use crate::local_node::LocalNode;
 
@@ -95,6 +98,11 @@ pub(super) enum CliError {
     Token(#[from] HttpTokenError),
     #[error("the token file {} holds a ticket, which is not a token", path.display())]
     TicketAsToken { path: PathBuf, source: Box<CliError> },
+    #[error(transparent)]
+    LocalNode(#[from] LocalNodeError),
+    /// The command has failed with `source`, probably because it had to do without a file of the local node.
+    #[error("{problem}. Without that file: {source}")]
+    WithoutLocalFile { problem: LocalNodeError, source: Box<CliError> },
     #[error(transparent)]
     Connect(#[from] ConnectError),
     #[error(transparent)]
@@ -284,7 +292,7 @@ impl CliError {
             Self::PartlyRestored { source, .. } | Self::TicketAsToken { source, .. } => source.exit(),
             Self::WritesInterrupted => Exit::OutcomeUnknown,
             Self::Lost { .. } | Self::SuspendedTooLong { .. } | Self::OldStore { .. } => Exit::Unavailable,
-            Self::Behind { source, .. } => source.exit(),
+            Self::Behind { source, .. } | Self::WithoutLocalFile { source, .. } => source.exit(),
             Self::NotEmpty | Self::SameCluster { .. } | Self::UnknownMember { .. } => Exit::Refused,
             Self::Uncopyable { .. } | Self::ChangedInBoth | Self::ImportTooLarge { .. } => Exit::Refused,
             Self::ImportInterrupted | Self::CatalogUnsupported { .. } => Exit::Refused,
@@ -307,6 +315,25 @@ impl CliError {
             return Self::TicketAsToken { path, source: Box::new(self) };
         }
         self
+    }
+
+    /// If an unusable file of the local node can have caused this error, returns an error that names that file.
+    pub(super) fn explain_local_node(self, globals: &Globals) -> Self {
+        let Some(problem) = globals.local_problem() else { return self };
+        let lacks_address = matches!(problem, LocalNodeError::Settings { .. });
+        let is_cause = match &self {
+            Self::Client(error) if error.is_outcome_unknown() => false,
+            Self::Client(ClientError::Unreachable { reason, .. }) => {
+                lacks_address || reason.contains("invalid peer certificate")
+            }
+            Self::Client(error) if matches!(error.code(), "unauthorized" | "unauthenticated") => {
+                globals.token_file.is_none() && globals.login.is_none()
+            }
+            Self::Client(error) => error.code() == "tls_required",
+            Self::NotReady { .. } => lacks_address,
+            _ => false,
+        };
+        if is_cause { Self::WithoutLocalFile { problem, source: Box::new(self) } } else { self }
     }
 
     /// Whether the reader of the output has closed its pipe.
@@ -359,6 +386,17 @@ impl CliError {
             Self::Token(_) => ("bad_token", TOKEN_ACTION),
             Self::TicketAsToken { source, .. } => {
                 let action = TICKET_ACTION.to_owned();
+                return ErrorBody { message: self.to_string(), action, ..source.body() };
+            }
+            Self::LocalNode(error) => {
+                return ErrorBody::new(
+                    "bad_input",
+                    self.to_string(),
+                    &error.action("--cluster-secret-file FILE"),
+                );
+            }
+            Self::WithoutLocalFile { problem, source } => {
+                let action = problem.action("what the node requires with --addr, --ca-cert and --token-file");
                 return ErrorBody { message: self.to_string(), action, ..source.body() };
             }
             Self::EmptyPrefix => ("empty_prefix", "to delete every key, run `aspen del --all`"),
@@ -527,7 +565,7 @@ impl CliError {
 fn is_refused_locally(error: &ClientError) -> bool {
     let ClientError::Unreachable { tried, reason, outcome_unknown: None, .. } = error else { return false };
     reason.contains(&rustix::io::Errno::CONNREFUSED.to_string())
-        && matches!(&tried[..], [only] if only.is_loopback() || *only == LocalNode::find().address())
+        && matches!(&tried[..], [only] if only.is_loopback() || *only == LocalNode::find().unwrap_or_default().address())
 }
 
 fn input(path: &Path) -> String {

@@ -37,9 +37,11 @@ mod past;
 mod peers;
 mod read;
 mod restore;
+mod secrets;
 mod shell;
 mod signals;
 mod stored;
+mod target;
 #[cfg(test)]
 mod tests;
 mod tickets;
@@ -100,7 +102,9 @@ async fn run_command(mut cli: Cli, known: Option<KnownClusters>, mut terminal: T
     // it only reads a backup. After a cluster recovery, the addresses may have different stored IDs. Building the client then
     // fails, which must not stop such a command.
     let known = known.filter(|_| cli.command.uses_addresses());
-    let result = match client_for(&mut cli, known.clone(), &mut terminal).await {
+    let client = client_for(&mut cli, known.clone(), &mut terminal).await;
+    let globals = cli.globals.clone();
+    let result = match client {
         Ok(client) => dispatch(cli, &client, known.as_ref(), &mut terminal).await,
         Err(error) => Err(error),
     };
@@ -113,7 +117,7 @@ async fn run_command(mut cli: Cli, known: Option<KnownClusters>, mut terminal: T
         if error.is_closed_pipe() {
             return Exit::Done;
         }
-        let error = error.explain_ticket(token_file);
+        let error = error.explain_ticket(token_file).explain_local_node(&globals);
         terminal.print_error(&error, &reach);
         error.exit()
     })
@@ -163,10 +167,7 @@ fn token_of(globals: &Globals) -> Result<Option<HttpToken>, CliError> {
     match &globals.token_file {
         _ if globals.login.is_some() => Ok(None),
         Some(path) => Ok(Some(HttpToken::read(path)?)),
-        // By default, use the local node's own token, but only for requests to that node. With `--cert`, send no token, because
-        // it would override the user that the certificate identifies.
-        None if globals.cert.is_none() => Ok(globals.local_node().and_then(|node| node.token())),
-        None => Ok(None),
+        None => Ok(globals.node_token()),
     }
 }
 
@@ -242,6 +243,8 @@ async fn dispatch(
         Command::Lease(command) => lease::lease(client, terminal, outage, command).await,
         Command::Connect(args) => Box::pin(connect::run(terminal, globals.timeout, args)).await,
         Command::Client(command) => access::client(client, terminal, &reach, command).await,
+        Command::Ca(args) => secrets::print_ca(terminal, &args),
+        Command::Token(args) => secrets::print_token(terminal, &args),
         Command::User(command) => Box::pin(users::user(client, terminal, command)).await,
         Command::Role(command) => Box::pin(users::role(client, terminal, command)).await,
         Command::Auth(command) => Box::pin(users::auth(client, terminal, command)).await,

@@ -1,27 +1,34 @@
-//! Reads the settings file of the node on this machine, to find the node's client port and token.
+//! Reads the settings file of the node on this machine, to find the node's client port, its token and its CA.
 //!
-//! A file that cannot be read or parsed is treated as missing, because it is the node's job to report such errors.
-//!
-//! # Invariants
-//!
-//! The node's token is sent only to the node's own port or socket, or to an `https://` URL that the node advertises.
+//! A file that cannot be used stops no command, because the command may not need it. If the command then fails, the
+//! error names that file ([`LocalNode::problem`]).
 
 use std::env;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::path::{Path, PathBuf};
 
+use aspen_access::cluster_secret::ClusterSecrets;
 use aspen_client::tls::read_certificates;
 use aspen_client::token::HttpToken;
 use aspen_client::{Address, home, text};
 use serde::Deserialize;
 
+use crate::error::local_node::LocalNodeError;
+use crate::secrets;
+
 /// Path of the node's settings file when systemd runs the node as `aspen.service`. It is used unless `ASPEN_CONFIG` names
 /// another file.
 const SETTINGS_FILE: &str = "/etc/aspen/aspen.toml";
 
-/// Path of the systemd credential that holds the node's token for `aspen.service`. The path is the same wherever the original
-/// token file is kept. Only root can read the credential.
-const TOKEN_CREDENTIAL: &str = "/run/credentials/aspen.service/http-token";
+/// The directory with the credentials of `aspen.service` while that unit runs. The path is the same wherever the
+/// original files are kept. Only root can read the credentials.
+const UNIT_CREDENTIALS: &str = "/run/credentials/aspen.service/";
+
+/// The start of the paths from which the packaged `aspen.service` loads its credentials.
+const STORED_CREDENTIALS: &str = "/etc/credstore/aspen.";
+
+const TOKEN_CREDENTIAL: &str = "http-token";
+const SECRET_CREDENTIAL: &str = "cluster-secret";
 
 /// Largest settings file that a node accepts.
 const SETTINGS_MAX_BYTES: u64 = 1024 * 1024;
@@ -39,11 +46,18 @@ pub(super) struct LocalNode {
     client_ca: Option<PathBuf>,
     unix_socket: Option<PathBuf>,
     advertise_client_urls: Vec<String>,
+    pub auto_tls: bool,
+    cluster_secret_file: Option<PathBuf>,
 }
 
 impl LocalNode {
-    pub fn find() -> Self {
-        Self::read(&Self::settings_file())
+    /// Reads the node's settings. A machine without a settings file has the default settings.
+    pub fn find() -> Result<Self, LocalNodeError> {
+        let path = Self::settings_file();
+        if Self::is_of_unit() && path.try_exists().is_ok_and(|exists| !exists) {
+            return Ok(Self::default());
+        }
+        Self::read(&path)
     }
 
     /// Whether the local node is the one that systemd runs as `aspen.service`, judging by the path of its settings file.
@@ -56,10 +70,27 @@ impl LocalNode {
         home::expand(named.map_or_else(|| SETTINGS_FILE.into(), PathBuf::from))
     }
 
-    fn read(path: &Path) -> Self {
+    fn read(path: &Path) -> Result<Self, LocalNodeError> {
+        let unusable = |reason| LocalNodeError::Settings { path: path.to_owned(), reason };
         // Read only a regular file, because opening a named pipe would block.
-        let text = path.is_file().then(|| text::read(path, SETTINGS_MAX_BYTES).ok()).flatten();
-        text.and_then(|text| toml::from_str(&text).ok()).unwrap_or_default()
+        if path.exists() && !path.is_file() {
+            return Err(unusable("it is not a regular file".to_owned()));
+        }
+        let text = text::read(path, SETTINGS_MAX_BYTES).map_err(|error| unusable(error.to_string()))?;
+        toml::from_str(&text).map_err(|error| {
+            // The parser's full message quotes the line, which may hold a password.
+            let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
+            unusable(format!("line {}: {}", before.split('\n').count(), error.message()))
+        })
+    }
+
+    /// Returns the reason why this user cannot verify the node's certificate with the node's own files, if there is one.
+    pub fn problem(&self) -> Option<LocalNodeError> {
+        if self.auto_tls {
+            return self.secrets().err();
+        }
+        let path = self.tls_cert.clone().filter(|_| self.certificate().is_none())?;
+        Some(LocalNodeError::Certificate { path })
     }
 
     /// Returns the path of the node's certificate, if this user can read it. A relative path is ignored, because this
@@ -70,15 +101,31 @@ impl LocalNode {
             .filter(|path| path.is_absolute() && path.is_file() && read_certificates(path).is_ok())
     }
 
-    /// The node's token, if this user can read it.
-    pub fn token(&self) -> Option<HttpToken> {
-        let credential = || Self::is_of_unit().then(|| PathBuf::from(TOKEN_CREDENTIAL));
-        let path = self.http_token_file.clone().or_else(credential);
-        HttpToken::read(&path.filter(|path| path.is_absolute() && path.is_file())?).ok()
+    /// Reads the node's cluster secret.
+    pub fn secrets(&self) -> Result<ClusterSecrets, LocalNodeError> {
+        let path = self.cluster_secret_file.clone().or_else(|| credential(SECRET_CREDENTIAL));
+        secrets::read(&usable(path.ok_or(LocalNodeError::NoSecret)?)?)
+    }
+
+    /// Reads the node's token, or derives it. As on the node, a token file wins over the cluster secret.
+    pub fn token(&self) -> Result<HttpToken, LocalNodeError> {
+        let of_unit = Path::new(UNIT_CREDENTIALS).join(TOKEN_CREDENTIAL);
+        let of_unit = Some(of_unit).filter(|path| Self::is_of_unit() && path.exists());
+        let beside_secret = || credential(TOKEN_CREDENTIAL).filter(|_| self.auto_tls);
+        match self.http_token_file.clone().or(of_unit).or_else(beside_secret) {
+            Some(path) => Ok(HttpToken::read(&usable(path)?)?),
+            None if self.auto_tls => Ok(HttpToken::new(&self.secrets()?.token())?),
+            None => Err(LocalNodeError::NoToken),
+        }
+    }
+
+    /// Whether the node has `auto_tls`, and this process runs in a systemd unit that was given the cluster secret.
+    pub fn shares_secret_with_this_unit(&self) -> bool {
+        self.auto_tls && own_credentials().is_some_and(|start| has_secret(&start))
     }
 
     pub fn has_tls(&self) -> bool {
-        self.tls_cert.is_some()
+        self.auto_tls || self.tls_cert.is_some()
     }
 
     /// Returns the address of the node's Unix socket if its TCP port requires a client certificate, and otherwise `None`.
@@ -128,6 +175,31 @@ impl LocalNode {
     }
 }
 
+/// Refuses a path of the settings that this process would resolve differently than the node, or that could block it.
+fn usable(path: PathBuf) -> Result<PathBuf, LocalNodeError> {
+    if path.is_absolute() && path.is_file() { Ok(path) } else { Err(LocalNodeError::Path { path }) }
+}
+
+/// Finds the systemd credential `name` in the first location that has the cluster secret. The running node's
+/// credentials come before the stored files, which may have changed since the node started.
+fn credential(name: &str) -> Option<PathBuf> {
+    let mut starts = Vec::from_iter(own_credentials());
+    if LocalNode::is_of_unit() {
+        starts.extend([UNIT_CREDENTIALS, STORED_CREDENTIALS].map(str::to_owned));
+    }
+    let start = starts.into_iter().find(|start| has_secret(start))?;
+    Some(PathBuf::from(start + name)).filter(|path| path.exists())
+}
+
+/// Returns the start of the paths of this process's own credentials, if systemd has given it any.
+fn own_credentials() -> Option<String> {
+    env::var("CREDENTIALS_DIRECTORY").ok().map(|directory| directory + "/")
+}
+
+fn has_secret(start: &str) -> bool {
+    Path::new(&format!("{start}{SECRET_CREDENTIAL}")).exists()
+}
+
 /// Whether `addr` is an address of this machine. The test connects a UDP socket to `addr`, which sends nothing, and looks at the
 /// source address that the kernel chose. That equals `addr` only if `addr` is local.
 fn is_of_this_machine(addr: SocketAddr) -> bool {
@@ -173,7 +245,7 @@ mod tests {
         let (dir, default) = (tempfile::tempdir().unwrap(), "http://127.0.0.1:4600");
         let file = dir.path().join("aspen.toml");
         for unreadable in [dir.path(), &file] {
-            assert_eq!(LocalNode::read(unreadable).address().to_string(), default);
+            assert!(LocalNode::read(unreadable).is_err());
         }
         for (settings, address) in [
             ("http_addr = '0.0.0.0:2379'\n[raft]\nunknown = 1", "http://127.0.0.1:2379"),
@@ -183,11 +255,16 @@ mod tests {
             ("tls_cert = 'a'\nadvertise_client_urls = ['https://a.example:1']", "https://a.example:1"),
             ("advertise_client_urls = ['https://proxy.example:1']", default),
             ("http_addr = '127.0.0.1:0'", default),
+            ("auto_tls = true", "https://127.0.0.1:4600"),
             ("http_addr = 7", default),
             ("[[[", default),
         ] {
             std::fs::write(&file, settings).unwrap();
-            assert_eq!(LocalNode::read(&file).certified_address().to_string(), address, "{settings}");
+            assert_eq!(
+                LocalNode::read(&file).unwrap_or_default().certified_address().to_string(),
+                address,
+                "{settings}"
+            );
         }
     }
 }

@@ -123,7 +123,9 @@ impl Shell {
             Err(error) if self.password.is_some() && error.code() == "unauthenticated" => {
                 return Err(error.into());
             }
-            Err(error) => self.print_error(terminal, &error.into()),
+            Err(error) => {
+                self.print_error(terminal, &CliError::from(error).explain_local_node(&self.globals));
+            }
         }
         terminal.flush()
     }

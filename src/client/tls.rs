@@ -225,6 +225,19 @@ impl Connector {
         Self::with(Arc::new(PinnedCertificate::read(pinned)?), files, Vec::new())
     }
 
+    /// Creates a connector that trusts only the CAs in `authorities`, and ignores the CA file in `files`.
+    ///
+    /// # Errors
+    /// If a file cannot be used.
+    pub fn trusting(
+        files: &TlsFiles,
+        authorities: Vec<CertificateDer<'static>>,
+    ) -> Result<Self, TlsFileError> {
+        let mut trusted = CaFile::default();
+        trusted.extend(authorities);
+        Self::with(Arc::new(trusted), files, Vec::new())
+    }
+
     fn with(
         verifier: Arc<dyn ServerCertVerifier>,
         files: &TlsFiles,

@@ -101,6 +101,11 @@ impl HttpToken {
         self.0.as_bytes().ct_eq(sent).into()
     }
 
+    /// Returns the token's plain text. Call this only where the text itself is needed.
+    pub fn expose(&self) -> &str {
+        &self.0
+    }
+
     /// The value of the header `authorization`.
     pub fn header(&self) -> String {
         format!("Bearer {}", self.0)

@@ -51,6 +51,14 @@ pub struct AddClientArgs {
     pub ttl: Option<u64>,
 }
 
+/// Arguments of `aspen ca` and `aspen token`.
+#[derive(Debug, Args)]
+pub struct SecretArgs {
+    /// Derive it from the cluster secret in this file [default: use the files of the node on this machine]
+    #[arg(long, value_name = "FILE", value_parser = super::home_path())]
+    pub cluster_secret_file: Option<PathBuf>,
+}
+
 /// Arguments of `aspen connect`.
 #[derive(Debug, Args)]
 #[command(after_help = CONNECT_HELP)]
@@ -80,6 +88,19 @@ Examples:
   aspen client add laptop --role root
   aspen client add ci --prefix builds/
   aspen client add dashboard --read-only --token > dashboard.token";
+
+pub(super) const CA_HELP: &str = "\
+The certificate is the same on all members, and is no secret. While the cluster secret has two lines, there are
+two certificates.
+
+Examples:
+  aspen ca > ca.pem
+  aspen ca --cluster-secret-file cluster-secret > ca.pem";
+
+pub(super) const TOKEN_HELP: &str = "\
+With auto_tls and no token file, the token follows from the first line of the cluster secret. It signs you in to
+the console, and is root's password for etcdctl and in a backup of etcd's format. Give each program a token of
+its own instead, with `aspen client add`.";
 
 const CONNECT_HELP: &str = "\
 The tunnel needs no direct route to a node, and fails over to another member. The first run binds the ticket

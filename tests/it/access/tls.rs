@@ -2,6 +2,7 @@
 
 mod chains;
 mod expiry;
+mod from_the_secret;
 mod kinds;
 mod like_etcd;
 mod on_the_node;

@@ -38,19 +38,19 @@ fn secured(dir: &Path, more: &str) -> Node {
     node
 }
 
-fn shell(dir: &Path, line: &str) -> Output {
+pub(super) fn shell(dir: &Path, line: &str) -> Output {
     let programs = Path::new(env!("CARGO_BIN_EXE_aspen")).parent().unwrap();
     let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap());
     let mut shell = Command::new("sh");
     shell.args(["-c", line]).current_dir(dir).env("PATH", path).env("XDG_STATE_HOME", dir).output().unwrap()
 }
 
-fn succeeds(dir: &Path, line: &str) {
+pub(super) fn succeeds(dir: &Path, line: &str) {
     let output = shell(dir, line);
     assert!(output.status.success(), "{line}: {output:?}");
 }
 
-fn fails(dir: &Path, line: &str, reason: &str) {
+pub(super) fn fails(dir: &Path, line: &str, reason: &str) {
     wait_until(line, || {
         let output = shell(dir, &format!("{line} --timeout 1s"));
         assert!(!output.status.success(), "{line}");
@@ -87,6 +87,26 @@ fn flags_keep_the_settings_of_the_local_node_and_other_addresses_get_none() {
     fails(dir, &format!("{list} --addr https://{addr} --ca-cert ca"), "not valid for name");
     fails(dir, &format!("{list} --addr {extra}"), "the request has none");
     fails(dir, &format!("{list} --addr https://{addr},https://{addr}"), "UnknownIssuer");
+}
+
+#[test]
+fn the_token_stays_away_from_an_advertised_address_if_the_certificate_is_unreadable() {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
+    let other = secured(dir, "");
+    // The running node would accept the token. These settings describe a stopped node that advertises the other's port.
+    let own = free_tcp_port();
+    let settings = format!(
+        "http_addr = '{own}'\ntls_cert = 'DIR/missing'\nhttp_token_file = 'DIR/token'\n\
+         advertise_client_urls = ['https://localhost:{}']",
+        other.http().port()
+    );
+    write_secret(&dir.join("own.toml"), &settings.replace("DIR", dir.to_str().unwrap()));
+    let list = "ASPEN_CONFIG=own.toml aspen user list --ca-cert ca";
+    succeeds(dir, &format!("{list} --token-file token"));
+    fails(dir, list, "the request has none");
+    fails(dir, list, "cannot read the node's certificate");
+    fails(dir, &format!("{list} --addr {own}"), &format!("from https://{own}"));
 }
 
 #[test]

@@ -1,0 +1,114 @@
+//! Decides from the flags and the local node's settings where a command connects, which certificates it trusts, and
+//! whether it sends the node's token.
+//!
+//! # Invariants
+//!
+//! The node's token is used only for the node's own port or socket, or for servers whose certificates must come from
+//! the cluster's derived CA. Only a holder of the cluster secret can run such a server.
+
+use std::path::PathBuf;
+
+use aspen_access::cluster_secret::ClusterSecrets;
+use aspen_client::tls::{Connector, TlsFiles};
+use aspen_client::token::HttpToken;
+use aspen_client::{Address, BuildError};
+
+use crate::args::Globals;
+use crate::error::local_node::LocalNodeError;
+use crate::local_node::LocalNode;
+
+impl Globals {
+    pub(super) fn tls_files(&self) -> TlsFiles {
+        let identity = self.cert.clone().map(|cert| (cert.clone(), self.cert_key.clone().unwrap_or(cert)));
+        TlsFiles { authorities: self.ca_cert.clone(), identity }
+    }
+
+    /// Returns the node on this machine, if the command is directed at it. That is the case if `--addr` is not given, or has
+    /// only that node's address.
+    fn local_node(&self) -> Option<LocalNode> {
+        let node = LocalNode::find().unwrap_or_default();
+        match &self.addr[..] {
+            [] => Some(node),
+            [address] => Some(node).filter(|node| node.listens_at(address)),
+            _ => None,
+        }
+    }
+
+    /// Returns the addresses from `--addr`, or by default that of the local node.
+    pub(super) fn addresses(&self) -> Vec<Address> {
+        // Use `--addr` as given, but take the address from the local node's settings in two cases:
+        //
+        // - `--addr` is absent.
+        // - `--addr` names the local node without `https://`, although that node uses TLS.
+        let lacks_tls = |node: &LocalNode| self.addr.iter().all(|given| node.has_tls() && !given.has_tls());
+        let Some(node) = self.local_node().filter(lacks_tls) else { return self.addr.clone() };
+        match node.socket_instead_of_port() {
+            Some(socket) if self.cert.is_none() => vec![socket],
+            _ if !self.addr.is_empty() || node.auto_tls || node.certificate().is_some() => {
+                vec![node.address()]
+            }
+            _ => vec![node.certified_address()],
+        }
+    }
+
+    /// Returns the connector that opens connections to [`Self::addresses`].
+    pub(super) fn connector(&self) -> Result<Connector, BuildError> {
+        if let Some(secrets) = self.trusted_secrets() {
+            return Ok(Connector::trusting(&self.tls_files(), secrets.ca_certificates())?);
+        }
+        Ok(match self.pinned_certificate() {
+            Some(certificate) => Connector::pinned(&self.tls_files(), &certificate)?,
+            None => Connector::new(&self.tls_files(), &self.addresses())?,
+        })
+    }
+
+    /// Returns a copy of these flags with every address except `address` removed from `--addr`.
+    pub(super) fn only(&self, address: &Address) -> Self {
+        Self { addr: self.addr.iter().filter(|given| *given == address).cloned().collect(), ..self.clone() }
+    }
+
+    /// Returns the path of the local node's certificate, if the command is directed at that node. The client then accepts only
+    /// this certificate. Returns `None` if the user gives both an `https://` address and `--ca-cert`, because the node is then
+    /// verified against that CA.
+    fn pinned_certificate(&self) -> Option<PathBuf> {
+        self.local_node().filter(|_| !self.is_checked_by_given_ca())?.certificate()
+    }
+
+    fn is_checked_by_given_ca(&self) -> bool {
+        self.ca_cert.is_some() && self.addr.iter().any(Address::has_tls)
+    }
+
+    /// Returns the local node's cluster secret, if the command trusts only the CA that follows from it.
+    pub(super) fn trusted_secrets(&self) -> Option<ClusterSecrets> {
+        let node = LocalNode::find().ok().filter(|node| node.auto_tls && !self.is_checked_by_given_ca())?;
+        let is_verified = self.addr.iter().all(Address::has_tls) || self.local_node().is_some();
+        is_verified.then(|| node.secrets().ok())?
+    }
+
+    /// Returns the local node's token, if this user can read it and it may be sent to [`Self::addresses`].
+    pub(super) fn node_token(&self) -> Option<HttpToken> {
+        let node = LocalNode::find().ok()?;
+        // The token would override the user that a client certificate identifies. A unit that was given the secret is
+        // meant to act as the node, and has its certificate only to pass `client_ca`.
+        if self.cert.is_some() && !node.shares_secret_with_this_unit() {
+            return None;
+        }
+        let is_own = |address: &Address| {
+            node.listens_at(address) || node.socket_instead_of_port().as_ref() == Some(address)
+        };
+        let is_local = self.local_node().is_some() && self.addresses().iter().all(is_own);
+        (is_local || self.trusted_secrets().is_some()).then(|| node.token().ok())?
+    }
+
+    /// Returns the reason why a file of the local node is unusable, if the command relies on that file.
+    pub(super) fn local_problem(&self) -> Option<LocalNodeError> {
+        let has_own_files = self.ca_cert.is_some()
+            && (self.token_file.is_some() || self.login.is_some() || self.cert.is_some());
+        match LocalNode::find() {
+            Err(error) if self.addr.is_empty() => Some(error),
+            _ if has_own_files => None,
+            Err(error) => self.local_node().and(Some(error)),
+            Ok(_) => self.local_node()?.problem(),
+        }
+    }
+}
