@@ -4,7 +4,8 @@ use aspen_client::KvClient;
 use aspen_model::clock::now_ms;
 use aspen_model::json::{AuditRecordForm, ClientForm, NewClient, NewClientForm, RightsForm};
 
-use super::args::{AddClientArgs, ClientCommand};
+use super::args::{AddClientArgs, ClientCommand, Globals};
+use super::client_files::ClientFiles;
 use super::error::{CliError, Exit};
 use super::hints::{Reach, Words};
 use super::output::{Terminal, readable, time_of};
@@ -12,12 +13,12 @@ use super::output::{Terminal, readable, time_of};
 pub(super) async fn client(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
-    reach: &Reach,
+    globals: &Globals,
     command: ClientCommand,
 ) -> Result<Exit, CliError> {
     match command {
-        ClientCommand::Add(args) => add(client, terminal, args).await?,
-        ClientCommand::List => list(client, terminal, reach).await?,
+        ClientCommand::Add(args) => Box::pin(add(client, terminal, globals, args)).await?,
+        ClientCommand::List => list(client, terminal, &Reach::of(globals)).await?,
         ClientCommand::Revoke { name } => {
             client.revoke_client(&name).await?;
             terminal.result(&serde_json::json!({ "revoked": name }), &format!("client {name} is revoked"))?;
@@ -26,11 +27,23 @@ pub(super) async fn client(
     Ok(Exit::Done)
 }
 
-async fn add(client: &KvClient, terminal: &mut Terminal<'_>, args: AddClientArgs) -> Result<(), CliError> {
-    let AddClientArgs { name, prefix, range, role, read_only, token, public_key, ttl } = args;
+async fn add(
+    client: &KvClient,
+    terminal: &mut Terminal<'_>,
+    globals: &Globals,
+    args: AddClientArgs,
+) -> Result<(), CliError> {
+    let AddClientArgs { name, prefix, range, role, read_only, token, out, public_key, ttl } = args;
+    let files = match out {
+        Some(directory) => Some(ClientFiles::prepare(client, globals, &name, &directory).await?),
+        None => None,
+    };
     let rights =
         RightsForm { roles: role, prefixes: prefix, ranges: range.as_chunks().0.to_vec(), read_only };
     let added = client.add_client(&NewClientForm { name, rights, public_key, token, ttl_s: ttl }).await?;
+    if let (Some(files), NewClient::Token(token)) = (files, &added) {
+        return files.finish(terminal, token);
+    }
     if terminal.is_json() {
         return terminal.json(&added);
     }

@@ -113,6 +113,12 @@ pub(super) enum CliError {
     Edit(#[from] EditError),
     #[error("{source}; your text is in {}", path.display())]
     Unsaved { path: PathBuf, source: Box<CliError> },
+    #[error("{} already exists, and may hold a token that is in use; no client was added", path.display())]
+    TokenExists { path: PathBuf },
+    #[error("cannot write into the directory {}: {source}; no client was added", path.display())]
+    ClientDirectory { path: PathBuf, source: io::Error },
+    #[error("the client {name} was added, but its files cannot be written into {}: {source}", path.display())]
+    TokenUnsaved { name: String, path: PathBuf, source: io::Error },
     #[error("the key {key} already exists; nothing was changed")]
     KeyExists { key: String },
     #[error("the lock '{name}' is held by {holder}; the command was not run")]
@@ -399,6 +405,14 @@ impl CliError {
                 let action = problem.action("what the node requires with --addr, --ca-cert and --token-file");
                 return ErrorBody { message: self.to_string(), action, ..source.body() };
             }
+            Self::TokenExists { .. } => {
+                ("file_exists", "delete that file, or pass another directory with --out")
+            }
+            Self::ClientDirectory { .. } => ("bad_output", "pass a writable directory with --out"),
+            Self::TokenUnsaved { .. } => (
+                "bad_output",
+                "run `aspen client revoke NAME`, and add the client again with another directory",
+            ),
             Self::EmptyPrefix => ("empty_prefix", "to delete every key, run `aspen del --all`"),
             Self::NoSuchKey { .. } => ("no_such_key", "list the existing keys with `aspen range`"),
             Self::NoSuchPastKey { range, .. } => {

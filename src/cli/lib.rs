@@ -9,6 +9,7 @@ mod args;
 mod backup;
 mod bench;
 mod catalog;
+mod client_files;
 mod cluster;
 mod colour;
 mod connect;
@@ -242,7 +243,7 @@ async fn dispatch(
         Command::Elect(args) => lock::elect(client, terminal, args).await,
         Command::Lease(command) => lease::lease(client, terminal, outage, command).await,
         Command::Connect(args) => Box::pin(connect::run(terminal, globals.timeout, args)).await,
-        Command::Client(command) => access::client(client, terminal, &reach, command).await,
+        Command::Client(command) => access::client(client, terminal, &globals, command).await,
         Command::Ca(args) => secrets::print_ca(terminal, &args),
         Command::Token(args) => secrets::print_token(terminal, &args),
         Command::User(command) => Box::pin(users::user(client, terminal, command)).await,

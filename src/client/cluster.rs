@@ -15,8 +15,10 @@ use aspen_model::{
 };
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
+use super::gateway::Subject;
 use super::request::{Call, Deadline, Path, Repeat};
 use super::{ClientError, Effect, KvClient, SLOW_ATTEMPT_TIMEOUT_MS, to_json};
 
@@ -71,6 +73,27 @@ impl KvClient {
     /// See [`ClientError`].
     pub async fn health(&self) -> Result<HealthForm, ClientError> {
         self.get_node_view("/health", Some(StatusCode::SERVICE_UNAVAILABLE)).await
+    }
+
+    /// Returns the client URLs of all members, as etcd's clients discover them.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn client_urls(&self) -> Result<Vec<String>, ClientError> {
+        #[derive(Deserialize)]
+        struct List {
+            #[serde(default)]
+            members: Vec<Member>,
+        }
+        #[derive(Deserialize)]
+        struct Member {
+            #[serde(default, rename = "clientURLs")]
+            urls: Vec<String>,
+        }
+        let call =
+            self.call(Method::POST, "/v3/cluster/member/list", Bytes::from("{}"), Repeat::Concurrently);
+        let list: List = self.send(Call { gateway: Some(Subject::default()), ..call }).await?;
+        Ok(list.members.into_iter().flat_map(|member| member.urls).collect())
     }
 
     /// Returns the answering node's own ticket (its public key and addresses), and the peers that it knows.

@@ -43,6 +43,9 @@ pub struct AddClientArgs {
     /// Print a bearer token instead of a ticket, for an application that connects to a node directly
     #[arg(long, group = "credential")]
     pub token: bool,
+    /// Write the files token and ca.pem into this directory, and print how to use them instead of the token
+    #[arg(long, value_name = "DIR", requires = "token", conflicts_with_all = ["public_key", "ttl"], value_parser = super::home_path())]
+    pub out: Option<PathBuf>,
     /// Admit this public key, as printed by `aspen-node keygen`; the ticket then contains no secret
     #[arg(long, value_name = "KEY", group = "credential")]
     pub public_key: Option<PublicKey>,
@@ -87,6 +90,7 @@ A ticket admits the first machine that uses it. Tickets and tokens are shown onl
 Examples:
   aspen client add laptop --role root
   aspen client add ci --prefix builds/
+  aspen client add app --prefix /app/ --token --out app
   aspen client add dashboard --read-only --token > dashboard.token";
 
 pub(super) const CA_HELP: &str = "\

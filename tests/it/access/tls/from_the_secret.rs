@@ -116,3 +116,38 @@ fn an_error_names_the_unusable_file_or_the_stopped_node() {
     let error = shell(dir, "ASPEN_CONFIG=broken.toml aspen ca").stderr;
     assert!(!String::from_utf8(error).unwrap().contains("hunter2"));
 }
+
+#[test]
+fn one_command_admits_a_program_and_loses_no_token() {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
+    let _node = member(dir, SECRET, "");
+    let add = format!("{IN_UNIT} client add --prefix /app/");
+    let usage = printed(dir, &format!("{add} app --token --out 'my app'"));
+    let files = dir.join("my app");
+    let mode = |name| fs::metadata(files.join(name)).unwrap().permissions().mode() & 0o777;
+    assert_eq!([".", "token", "ca.pem"].map(mode), [0o700, 0o600, 0o644]);
+    assert!(!usage.contains(fs::read_to_string(files.join("token")).unwrap().trim()));
+
+    fails(dir, &format!("{add} second --token --out 'my app'"), "already exists");
+    fails(dir, &format!("{add} second --token --out aspen.toml"), "no client was added");
+    fails(dir, &format!("{add} second --out new"), "--token");
+    fails(dir, &format!("{add} second --ttl 1h --out new"), "cannot be used with");
+    assert!(!printed(dir, &format!("{IN_UNIT} client list")).contains("second"));
+    fails(dir, &format!("{add} app --token --out new"), "app");
+    assert_eq!(fs::read_dir(dir.join("new")).unwrap().count(), 0);
+
+    succeeds(dir, &format!("{usage} cd / && aspen put /app/a 1"));
+    fails(dir, &format!("{usage} aspen put /other 1"), "/app/");
+}
+
+#[test]
+fn a_program_gets_the_certificates_of_a_given_ca_without_a_key() {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
+    Authority::new(dir, "ca").issue(dir, "server", VALID);
+    let node = start(dir, &[]);
+    let add = format!("aspen --addr https://{} --ca-cert both client add app --token --out app", node.http());
+    let usage = printed(dir, &format!("cat ca server.key >both && {add}"));
+    succeeds(dir, &format!("{usage} cmp ca app/ca.pem && aspen put a 1"));
+}
