@@ -20,6 +20,7 @@ use aspen_model::json::{ErrorBody, FormError};
 use aspen_model::{ClusterId, KvError, NodeId, key_count};
 use aspen_transport::ticket::is_ticket;
 use bytesize::ByteSize;
+use rustix::io::Errno;
 
 use self::connect::ConnectError;
 use self::edit::EditError;
@@ -39,6 +40,9 @@ const TICKET_ACTION: &str = "get a token from `aspen client add NAME --token` on
 
 /// The advice that is printed with a rejected login or token if the cluster has user authentication enabled.
 const USER_ACTION: &str = "log in with --user NAME and that user's current password, or pass the token of the node or a client with --token-file FILE";
+
+/// The advice printed if `aspen init` finds the client port closed.
+const INIT_ACTION: &str = "check the address, and the node with `systemctl status aspen`. Nodes with initial_cluster need no init, and open their client ports only once they have a cluster. To let them form a new, empty one, remove bootstrap = \"manual\" from the settings of all of them, and reload them";
 
 /// How a command ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -158,6 +162,8 @@ pub(super) enum CliError {
     OneToInit { count: usize },
     #[error("init generates a new cluster ID, so it cannot be used with --cluster-id; nothing was changed")]
     NewIdToInit,
+    #[error(transparent)]
+    NoNodeToInit(Box<CliError>),
     #[error(
         "node {node_id} at {address} belongs to no cluster, but cluster {known} was seen there before: init would bootstrap a second cluster, so nothing was changed"
     )]
@@ -296,6 +302,7 @@ impl CliError {
             Self::Unsaved { source, .. } | Self::CannotUndo { source, .. } => source.exit(),
             Self::TooLargeToRestore { .. } => Exit::Refused,
             Self::PartlyRestored { source, .. } | Self::TicketAsToken { source, .. } => source.exit(),
+            Self::NoNodeToInit(source) => source.exit(),
             Self::WritesInterrupted => Exit::OutcomeUnknown,
             Self::Lost { .. } | Self::SuspendedTooLong { .. } | Self::OldStore { .. } => Exit::Unavailable,
             Self::Behind { source, .. } | Self::WithoutLocalFile { source, .. } => source.exit(),
@@ -336,10 +343,24 @@ impl CliError {
                 globals.token_file.is_none() && globals.login.is_none()
             }
             Self::Client(error) => error.code() == "tls_required",
-            Self::NotReady { .. } => lacks_address,
+            Self::NotReady { .. } | Self::NoNodeToInit(_) => lacks_address,
             _ => false,
         };
         if is_cause { Self::WithoutLocalFile { problem, source: Box::new(self) } } else { self }
+    }
+
+    /// If `aspen init` has reached no node, returns an error whose advice covers nodes that wait for each other.
+    pub(super) fn explain_init(self) -> Self {
+        match &self {
+            Self::Client(ClientError::Unreachable { reason, outcome_unknown: None, .. })
+                if [Errno::CONNREFUSED, Errno::NOENT]
+                    .iter()
+                    .any(|cause| reason.contains(&cause.to_string())) =>
+            {
+                Self::NoNodeToInit(Box::new(self))
+            }
+            _ => self,
+        }
     }
 
     /// Whether the reader of the output has closed its pipe.
@@ -435,6 +456,9 @@ impl CliError {
             ),
             Self::OneToInit { .. } => {
                 ("too_many_addresses", "pass only the address of the first member with --addr")
+            }
+            Self::NoNodeToInit(source) => {
+                return ErrorBody { action: INIT_ACTION.to_owned(), ..source.body() };
             }
             Self::NewIdToInit => (
                 "cluster_id_to_init",
@@ -578,7 +602,7 @@ impl CliError {
 /// Whether `error` says that only one address was tried, that it is on this machine, and that it refused the connection.
 fn is_refused_locally(error: &ClientError) -> bool {
     let ClientError::Unreachable { tried, reason, outcome_unknown: None, .. } = error else { return false };
-    reason.contains(&rustix::io::Errno::CONNREFUSED.to_string())
+    reason.contains(&Errno::CONNREFUSED.to_string())
         && matches!(&tried[..], [only] if only.is_loopback() || *only == LocalNode::find().unwrap_or_default().address())
 }
 

@@ -258,9 +258,9 @@ async fn dispatch(
             _ if globals.cluster_id.is_some() => Err(CliError::NewIdToInit),
             [address] => {
                 if !force {
-                    cluster::refuse_second_cluster(client, address).await?;
+                    cluster::refuse_second_cluster(client, address).await.map_err(CliError::explain_init)?;
                 }
-                cluster::init(client, known, address, terminal).await
+                cluster::init(client, known, address, terminal).await.map_err(CliError::explain_init)
             }
             _ => Err(CliError::OneToInit { count: addresses.len() }),
         },

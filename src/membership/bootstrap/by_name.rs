@@ -183,7 +183,7 @@ fn bootstrap(
             }
             _ => {
                 return Err(format!(
-                    "{name} does not bootstrap a cluster: it has bootstrap = \"manual\", or a data directory that was created without initial_cluster"
+                    "{name} does not bootstrap a cluster: it has bootstrap = \"manual\", or a data directory that was created without initial_cluster. If you want a new, empty cluster, remove that setting on all listed nodes, and reload them"
                 ));
             }
         };

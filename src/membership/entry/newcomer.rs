@@ -222,7 +222,7 @@ impl Newcomer {
             Decision::Wait(reason) => reason,
             Decision::Join(existing) => return ask(cx, existing, Vec::new()),
             Decision::Bootstrap(..) if !self.may_bootstrap(cx) => {
-                "no listed node has a cluster, and bootstrap is \"manual\"".to_owned()
+                "no listed node has a cluster, and bootstrap is \"manual\". If you want a new, empty cluster, remove that setting on all listed nodes, and reload them".to_owned()
             }
             Decision::Bootstrap(node_id, roster) => match disagreeing(&roster, poll) {
                 Some(name) => format!("{name} has stored different initial members, and must restart"),

@@ -232,7 +232,7 @@ pub const KEYS: &[Key] = &[
         .allows("auto, manual or static")
         .description("How a new node gets its cluster. With `auto`, it creates a single-node cluster unless \
             it has peers, a join ticket or `initial_cluster`. With `manual`, it creates none: it waits for \
-            `aspen init` or for a leader to add it, or joins the cluster at `initial_cluster`. With \
+            `aspen init` or for a leader to add it, or with `initial_cluster` only joins that cluster. With \
             `static`, it forms a cluster with its `peers`, each of which must also use `static` and list \
             all the others, and the membership follows later changes of that list.")
         .flag("--bootstrap auto|manual|static", "How a new node gets its cluster: auto creates one unless \

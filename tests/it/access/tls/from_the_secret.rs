@@ -7,6 +7,7 @@ use std::path::Path;
 use super::on_the_node::{fails, shell, succeeds};
 use super::{Authority, VALID, start, write_secret};
 use crate::support::node::{Node, free_tcp_port, free_udp_port};
+use crate::support::wait_until;
 
 const SECRET: &str = "the-first-made-up-secret-0123456789";
 const OTHER_SECRET: &str = "the-other-made-up-secret-0123456789";
@@ -14,7 +15,12 @@ const OTHER_SECRET: &str = "the-other-made-up-secret-0123456789";
 /// `aspen` as it runs in a unit that has the cluster secret as a credential.
 const IN_UNIT: &str = "ASPEN_CONFIG=aspen.toml CREDENTIALS_DIRECTORY=$PWD aspen";
 
-/// Starts a node whose settings are in `aspen.toml`, and whose credentials are the files in `dir`.
+/// A node whose settings are in `aspen.toml`, and whose credentials are the files in `dir`.
+fn of_unit(dir: &Path) -> Node {
+    let launch = format!("exec env CREDENTIALS_DIRECTORY={0} \"$0\" --config {0}/aspen.toml", dir.display());
+    Node::new(1, dir, &[]).with_launcher(&["sh", "-c", &launch])
+}
+
 fn member(dir: &Path, secret: &str, more: &str) -> Node {
     write_secret(&dir.join("cluster-secret"), secret);
     let addr = free_tcp_port();
@@ -23,8 +29,7 @@ fn member(dir: &Path, secret: &str, more: &str) -> Node {
         free_udp_port()
     );
     write_secret(&dir.join("aspen.toml"), &settings.replace("DIR", dir.to_str().unwrap()));
-    let launch = format!("exec env CREDENTIALS_DIRECTORY={0} \"$0\" --config {0}/aspen.toml", dir.display());
-    let mut node = Node::new(1, dir, &[]).at_http_addr(addr).with_launcher(&["sh", "-c", &launch]);
+    let mut node = of_unit(dir).at_http_addr(addr);
     node.start();
     succeeds(dir, &format!("{IN_UNIT} wait-ready"));
     node
@@ -150,4 +155,25 @@ fn a_program_gets_the_certificates_of_a_given_ca_without_a_key() {
     let add = format!("aspen --addr https://{} --ca-cert both client add app --token --out app", node.http());
     let usage = printed(dir, &format!("cat ca server.key >both && {add}"));
     succeeds(dir, &format!("{usage} cmp ca app/ca.pem && aspen put a 1"));
+}
+
+#[test]
+fn init_says_how_waiting_nodes_form_their_cluster() {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
+    write_secret(&dir.join("cluster-secret"), SECRET);
+    let settings = format!(
+        "auto_tls = true\nhttp_addr = '{}'\niroh_addr = '{1}'\ninitial_cluster = ['{1}']\ndata_dir = '{2}/n1'\n",
+        free_tcp_port(),
+        free_udp_port(),
+        dir.display()
+    );
+    write_secret(&dir.join("aspen.toml"), &format!("{settings}bootstrap = 'manual'"));
+    let mut node = of_unit(dir);
+    node.spawn();
+    wait_until("the node says what to do", || node.log().contains("remove that setting on all listed nodes"));
+    fails(dir, &format!("{IN_UNIT} init"), "remove bootstrap = \"manual\"");
+    write_secret(&dir.join("aspen.toml"), &settings);
+    node.signal("HUP");
+    succeeds(dir, &format!("{IN_UNIT} wait-ready"));
 }
