@@ -10,6 +10,7 @@
 //! - While the settings, the users and the members' reports stay the same, nothing is written or hashed.
 
 mod findings;
+pub(crate) mod guard;
 mod members;
 mod passwords;
 mod plan;
@@ -67,22 +68,6 @@ pub fn ensure_declared_users(api: ApiState, services: Services, data_dir: PathBu
             .run()
             .await;
     })
-}
-
-/// Returns an error if a running member's settings declare `user`. Called before a user is deleted, because such a member would
-/// create the user again at once.
-pub(crate) async fn ensure_undeclared(api: &ApiState, user: &str) -> Result<(), Status> {
-    let entry = findings::user_entry(user);
-    for view in api.agents.overview().await {
-        let Some(declaration) = view.report.and_then(|report| report.vitals?.declaration) else { continue };
-        if declaration.users.is_some_and(|users| users.entries.contains(&entry)) {
-            let node = view.node_id.named(Some(declaration.name.as_str()));
-            return Err(Status::failed_precondition(format!(
-                "node {node} declares the user {user}, and would create it again. Remove it from `users` on every member, reload them (`systemctl reload aspen`), and then delete it"
-            )));
-        }
-    }
-    Ok(())
 }
 
 struct Rounds {
@@ -175,10 +160,9 @@ impl Rounds {
         }
 
         let entries = findings::entries(declared);
-        let names = declared.names().map(|name| findings::user_entry(name));
         let report = UsersReport {
             auth_revision: Some(stored.revision),
-            entries: entries.iter().map(|(digest, _)| *digest).chain(names).collect(),
+            entries: entries.iter().map(|(digest, _)| *digest).chain(guard::digests(declared)).collect(),
             held: self.passwords.stamps(Some(true)),
             unverified: self.passwords.stamps(None),
         };

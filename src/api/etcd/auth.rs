@@ -21,7 +21,8 @@ use tonic::Status;
 
 use super::{Caller, Etcd};
 use crate::auth::authenticate::Who;
-use crate::auth::{declared, password, user_token};
+use crate::auth::declared::guard;
+use crate::auth::{password, user_token};
 use crate::middleware;
 use crate::refusal::Refusal;
 use aspen_access::declared::PASSWORD_MAX_BYTES;
@@ -31,6 +32,7 @@ impl Etcd {
     /// Writes a change of users or roles on behalf of `caller`, an administrator, and records it in the audit log. Returns the
     /// revision for the response header.
     async fn change(&self, caller: &Caller, change: Change) -> Result<i64, Refusal> {
+        guard::ensure_change_lasts(&self.api, &change).await?;
         let (action, detail) = crate::auth::audit::describe(&change);
         let written = self.write(caller, Op::Auth(AuthChange::new(change)));
         Ok(self.audit(caller).run(action, &detail, written).await?.revision)
@@ -151,19 +153,11 @@ pub(super) async fn change_password(
     mut request: AuthUserChangePasswordRequest,
 ) -> Result<AuthUserChangePasswordResponse, Refusal> {
     let password = std::mem::take(&mut request.password);
-    request.hashed_password = hash(&etcd, password, &request.hashed_password).await?;
+    request.hashed_password = hash(&etcd, password.clone(), &request.hashed_password).await?;
+    // Check the password after hashing it, so that guessing a declared password is as slow here as in a login.
+    guard::ensure_password_lasts(&etcd.api, &request.name, &password).await?;
     let revision = etcd.change(&caller, Change::ChangePassword(request)).await?;
     Ok(AuthUserChangePasswordResponse { header: etcd.header(revision)? })
-}
-
-pub(super) async fn delete_user(
-    etcd: Etcd,
-    caller: Caller,
-    request: AuthUserDeleteRequest,
-) -> Result<AuthUserDeleteResponse, Refusal> {
-    declared::ensure_undeclared(&etcd.api, &request.name).await?;
-    let revision = etcd.change(&caller, Change::DeleteUser(request)).await?;
-    Ok(AuthUserDeleteResponse { header: etcd.header(revision)? })
 }
 
 pub(super) async fn grant_permission(
@@ -195,6 +189,7 @@ macro_rules! changes {
 
 changes! {
     disable: AuthDisableRequest => Disable -> AuthDisableResponse;
+    delete_user: AuthUserDeleteRequest => DeleteUser -> AuthUserDeleteResponse;
     grant_role: AuthUserGrantRoleRequest => GrantRole -> AuthUserGrantRoleResponse;
     revoke_role: AuthUserRevokeRoleRequest => RevokeRole -> AuthUserRevokeRoleResponse;
     add_role: AuthRoleAddRequest => AddRole -> AuthRoleAddResponse;

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{put, write_secret};
-use crate::support::bearer::post;
+use crate::support::bearer::{post, text};
 use crate::support::cluster::Cluster;
 use crate::support::node::Node;
 use crate::support::wait_until;
@@ -61,6 +61,36 @@ async fn declared_users_are_ensured_and_members_that_disagree_change_nothing() {
     };
     auth(first, "role/add", json!({"name": "by-hand"}));
     auth(first, "user/grant", json!({"user": "app", "role": "by-hand"}));
+
+    println!("every member refuses the changes that a member would undo");
+    let keys = json!({"role": "app", "key": text("app/"), "range_end": text("app0")});
+    let grant = |access: &str, start: &str| json!({"name": "app", "perm": {"permType": access, "key": text(start), "range_end": text("app0")}});
+    for (path, body, declared) in [
+        ("user/changepw", json!({"name": "app", "password": "other"}), "the password of the user app"),
+        ("user/revoke", json!({"name": "app", "role": "app"}), "the role app for the user app"),
+        ("user/delete", json!({"name": "app"}), "the user app"),
+        ("role/delete", json!({"role": "app"}), "the role app"),
+        ("role/revoke", keys, "read access"),
+        ("role/grant", grant("READ", "app/"), "write access"),
+        ("role/grant", grant("WRITE", "app/"), "read access"),
+        ("disable", json!({}), "`auth_enabled`"),
+    ] {
+        for node in [&*first, &*third] {
+            let refused = post(node.http(), &root, &format!("/v3/auth/{path}"), &body);
+            assert!(
+                refused.status == 400 && refused.body.contains(&format!("declares {declared}")),
+                "{refused:?}"
+            );
+        }
+    }
+
+    println!("what no member declares can be changed");
+    auth(first, "role/grant", grant("READWRITE", "app/"));
+    auth(first, "role/grant", grant("READ", "a"));
+    auth(first, "role/revoke", json!({"role": "app", "key": text("a"), "range_end": text("app0")}));
+    auth(first, "user/grant", json!({"user": "root", "role": "app"}));
+    auth(first, "user/revoke", json!({"name": "root", "role": "app"}));
+    auth(first, "user/changepw", json!({"name": "root", "password": "by-hand"}));
     let revision = auth(first, "status", json!({}))["authRevision"].clone();
     assert!(revision.is_string());
 
@@ -80,11 +110,27 @@ async fn declared_users_are_ensured_and_members_that_disagree_change_nothing() {
     second.start_serving();
     await_login(first, "hunter-new");
 
-    println!("changes by hand are undone while a member is down, and additions stay");
+    println!("while a member is down, the declared password can be set by hand");
+    wait_until("the members agree", || !first.get("/doctor").body.contains("is not in force"));
+    set_password(first, "hunter-newest");
+    first.signal("HUP");
+    await_finding(first, "declares the current one");
     second.terminate();
     await_login(first, "hunter-new");
-    auth(first, "user/changepw", json!({"name": "app", "password": "other"}));
+    await_finding(first, "may still declare the current one");
+    auth(first, "user/changepw", json!({"name": "app", "password": "hunter-newest"}));
+    second.start_serving();
+    await_finding(second, "declares the current one");
+    await_login(second, "hunter-newest");
+
+    println!("members that are down prevent no change, but undo it when they return, and additions stay");
+    write_secret(&first.dir.with_extension("toml"), "");
+    second.terminate();
+    first.kill();
+    first.start_serving();
+    await_login(first, "hunter-newest");
     auth(first, "role/delete", json!({"role": "app"}));
+    second.start_serving();
     await_login(first, "hunter-new");
     assert_eq!(auth(first, "user/get", json!({"name": "app"}))["roles"], json!(["app", "by-hand"]));
 

@@ -26,12 +26,6 @@ pub(super) fn entries(declared: &Declared) -> Vec<(u32, String)> {
     auth.into_iter().chain(users).chain(roles).collect()
 }
 
-/// Returns the digest that a member puts in its report to show that it declares the user `name`. It depends only on the name,
-/// not on the user's roles, and must stay stable.
-pub(super) fn user_entry(name: &str) -> u32 {
-    digest(json!(["user", name]).to_string().as_bytes())
-}
-
 pub(super) fn all(
     own: &str,
     entries: &[(u32, String)],
