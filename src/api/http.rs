@@ -8,6 +8,7 @@ pub(crate) mod cluster;
 mod extract;
 pub(crate) mod health;
 pub(crate) mod history;
+pub(crate) mod identities;
 pub(crate) mod kv;
 pub(crate) mod leases;
 pub(crate) mod nodes;

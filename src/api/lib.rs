@@ -405,6 +405,8 @@ fn routes(shared: Arc<Shared>) -> Router {
         .route("/tickets/{id}", delete(http::cluster::revoke_ticket))
         .route("/clients", get(http::clients::list).post(http::clients::add))
         .route("/clients/{name}", delete(http::clients::revoke))
+        .route("/whoami", get(http::identities::whoami))
+        .route("/declared-users", get(http::identities::declared))
         .route("/audit", get(http::audit::list))
         .route("/replace-member", post(http::cluster::replace_member))
         .route("/transfer-leader", post(http::cluster::transfer_leader))

@@ -96,7 +96,7 @@ impl Policy {
 
     /// The policy of one of Aspen's own routes, such as `/leases/{id}`.
     pub(crate) fn of_route(method: &Method, route: &str) -> Self {
-        use Audience::{Admitted, Operators, Users, UsersOrOperators};
+        use Audience::{Admitted, Operators, Root, Users, UsersOrOperators};
         use Class::{Change, Diagnosis, Read, Repair};
         let is_get = *method == Method::GET || *method == Method::HEAD;
         match route {
@@ -112,6 +112,8 @@ impl Policy {
             "/revision" | "/revision-times" if is_get => Self(UsersOrOperators, Read),
             "/watch" | "/top" => Self(Users, Diagnosis),
             "/readable-prefixes" if is_get => Self(Users, Diagnosis),
+            "/declared-users" if is_get => Self(Root, Read),
+            "/whoami" if is_get => Self(Admitted, Diagnosis),
             "/cluster" | "/doctor" | "/nodes/{id}" | "/nodes/{id}/activity" | "/peers" if is_get => {
                 Self(Admitted, Diagnosis)
             }

@@ -38,8 +38,8 @@ const PAGES = [
   ["audit", "Audit log", auditPage, "M5 3h14v18H5zM9 8h6M9 12h6M9 16h3"],
 ];
 
-const [main, nav, node, account, trouble, skip] =
-  ["main", "nav", "#node", "#account", "#trouble", "#skip"].map((selector) => document.querySelector(selector));
+const [main, nav, identity, node, account, trouble, skip] =
+  ["main", "nav", "#identity", "#node", "#account", "#trouble", "#skip"].map((selector) => document.querySelector(selector));
 
 let visit = new AbortController();
 
@@ -61,6 +61,8 @@ function showPage() {
   update(account, button(verb, action, { class: "quiet" }));
 
   const { signal } = visit;
+  // The poll below reports any failure.
+  get("/whoami").then((caller) => signal.aborted || showIdentity(caller), () => update(identity));
   const listeners = [showState];
   const onCluster = (listener) => listeners.push(listener);
   main.replaceChildren(...page({ signal, onCluster, parameters: new URLSearchParams(query) }));
@@ -68,6 +70,11 @@ function showPage() {
     (cluster) => signal.aborted || listeners.forEach((listener) => listener(cluster)),
     (error) => signal.aborted || showOffline(error),
   ));
+}
+
+function showIdentity({ kind, name }) {
+  const texts = { anonymous: "Not signed in", node_token: "Signed in with the node's token" };
+  update(identity, texts[kind] ?? `Signed in as ${kind} ${name}`);
 }
 
 function showState({ node_id, troubles }) {
@@ -85,7 +92,7 @@ function showOffline(error) {
 
 function showSignIn(refusal) {
   leave();
-  [node, account, trouble].forEach((element) => update(element));
+  [identity, node, account, trouble].forEach((element) => update(element));
   document.title = "Sign in · Aspen";
   main.classList.remove("outdated");
   main.replaceChildren(signInPage(refusal, showPage));

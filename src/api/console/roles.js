@@ -3,7 +3,7 @@
 import { escaped, prefixEnd, unescaped } from "./bytes.js";
 import { ask, confirm } from "./dialogs.js";
 import { h } from "./dom.js";
-import { button, card, cardTitle, choice, code, field, muted, row, rowButton, table } from "./widgets.js";
+import { badge, button, card, cardTitle, choice, code, field, muted, row, rowButton, table } from "./widgets.js";
 
 const ACCESS = { READ: "read", READWRITE: "read and write", WRITE: "write" };
 
@@ -12,6 +12,9 @@ const UNBOUNDED = "\0";
 
 export const removable = (text, label, onRemove) =>
   h("span", { class: "chip" }, text, button("×", onRemove, { class: "quiet danger", "aria-label": label, title: label }));
+
+/** The name of a user or a role, with a badge if it is among the names that the node's settings declare. */
+export const nameCell = (name, declared) => [h("strong", {}, name), declared.includes(name) && [" ", badge("declared")]];
 
 function describe({ permType = "READ", key = "", range_end = "" }) {
   return `${ACCESS[permType]} ${describeRange(atob(key), atob(range_end))}`;
@@ -24,13 +27,13 @@ function describeRange(start, end) {
 }
 
 /** `change` calls a method of etcd's Auth service and refreshes the page. */
-export function rolesCard(roles, change) {
+export function rolesCard(roles, declared, change) {
   const add = () => ask("New role", field("Name", "name"), "Create", (role) => change("role/add", role));
-  const rows = roles.map((role) => roleRow(role, change));
+  const rows = roles.map((role) => roleRow(role, declared, change));
   return card(cardTitle("Roles", button("New role", add)), table(["Role", "Permissions", ""], rows, "There are no roles."));
 }
 
-function roleRow({ role, perm = [] }, change) {
+function roleRow({ role, perm = [] }, declared, change) {
   const chip = (permission) => {
     const [text, { key, range_end }] = [describe(permission), permission];
     return removable(text, `Revoke ${text} from ${role}`, () =>
@@ -40,7 +43,7 @@ function roleRow({ role, perm = [] }, change) {
   const drop = () => confirm("Delete this role?", ["Users and clients lose the permissions of ", code(role), "."], "Delete",
     () => change("role/delete", { role }));
   return [
-    h("strong", {}, role),
+    nameCell(role, declared),
     perm.length ? row(perm.map(chip)) : muted(role === "root" ? "everything" : "none"),
     [rowButton("Add permission", `to ${role}`, () => permit(role, change)), rowButton("Delete", `role ${role}`, drop, "danger")],
   ];

@@ -1,5 +1,6 @@
 """The ways to sign in, and the browser's protections."""
 
+from pathlib import Path
 from urllib.request import urlopen
 
 from selenium.webdriver.common.keys import Keys
@@ -22,6 +23,7 @@ def token_is_asked_for_once(person, node, *_):
     person.sign_in(TOKEN)
     person.driver.refresh()
     person.see("Node 1 · serving")
+    person.see("Signed in with the node's token")
     assert stored() == [1, 0] and not person.driver.get_cookies() and TOKEN not in person.driver.current_url
 
 
@@ -56,6 +58,7 @@ def client_has_its_own_rights_until_it_is_revoked(person, node, other, _):
     person.open(other.url, "#tickets")
     person.sign_in(token)
     person.see("dashboard", ".notice")
+    person.see("Signed in as client dashboard")
     person.visit("Keys")
     person.see("latest 1042", ".keys")
     person.fill("Prefix", "secrets/")
@@ -93,6 +96,7 @@ def user_signs_in_once_authentication_is_on(person, *_):
         node.put("app/colour", "green")
         person.open(node.url)
         person.see("1 of 1")
+        person.see("Not signed in")
         person.visit("Users and roles")
         _add_users(person)
         person.photograph("users")
@@ -104,6 +108,7 @@ def user_signs_in_once_authentication_is_on(person, *_):
         person.see("Authentication failed")
         _enter_password(person, "ann", "second")
         person.see("Permission denied")
+        person.see("Signed in as user ann")
         person.visit("Keys")
         person.see("colour green", ".keys")
         person.click("Sign out")
@@ -119,6 +124,23 @@ def user_signs_in_once_authentication_is_on(person, *_):
         person.click("Turn off")
         person.answer("Turn off")
         assert node.call("/v3/auth/user/list", {})["users"] == ["root"]
+        person.driver.get("about:blank")
+
+
+def declared_users_are_marked_and_keep_their_roles(person, *_):
+    settings = Path.home() / "declaring.toml"
+    settings.write_text('users.shop.roles = ["orders"]\nroles.orders.read = ["orders/"]\n')
+    with Node("declaring", "--config", str(settings)) as node:
+        node.wait_until_ready()
+        node.call("/v3/auth/user/add", {"name": "ann", "password": "first"})
+        person.open(node.url, "#users")
+        person.see("shop declared orders")
+        person.see("orders declared read prefix orders/")
+        person.see("ann none")
+        person.photograph("users-declared")
+        person.click("Revoke orders from shop")
+        person.click("Revoke")
+        person.see("would undo this change", "dialog")
         person.driver.get("about:blank")
 
 

@@ -37,6 +37,7 @@ SCENARIOS = [
     (access.client_has_its_own_rights_until_it_is_revoked, "status of 40[13]"),
     (access.tunnel_needs_no_token, None),
     (access.user_signs_in_once_authentication_is_on, "status of 40[013]"),
+    (access.declared_users_are_marked_and_keep_their_roles, "status of 400"),
     (administration.audit_log_is_filtered, None),
     (administration.audit_log_has_room_for_errors, None),
     (values.binary_value_has_text_beside_hexadecimal, None),

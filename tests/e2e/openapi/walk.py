@@ -71,6 +71,8 @@ def keys_and_leases(api):
     api("POST /leases/{id}/renew", id=lease)
     api("DELETE /leases/{id}", id=lease)
     api("GET /readable-prefixes")
+    api("GET /whoami")
+    api("GET /declared-users")
     api("POST /top", {"duration_ms": 1})
     assert api("POST /du", {"prefix": "a"})["largest_keys"]
     page = api("POST /history", {"key": "a", "limit": 1})

@@ -20,13 +20,14 @@ use crate::support::node::Node;
 const PROBES: [&str; 4] = ["/health", "/activity", "/metrics", "/iroh-metrics"];
 
 /// What a user without any role may call, beside the probes.
-const FOR_EVERY_USER: [&str; 22] = [
+const FOR_EVERY_USER: [&str; 23] = [
     "GET /cluster",
     "GET /doctor",
     "GET /nodes/{id}",
     "GET /nodes/{id}/activity",
     "GET /peers",
     "GET /readable-prefixes",
+    "GET /whoami",
     "GET /revision",
     "GET /revision-times",
     "GET /leases",
