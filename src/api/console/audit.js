@@ -37,10 +37,13 @@ export function auditPage({ signal }) {
   return [heading("Audit log", "See who administered the cluster. Reads and writes of keys are not recorded."), row(search), view];
 }
 
+/** Lets long words such as paths break, so that they do not push the outcome out of view. */
+const wrapped = (content) => h("div", { class: "wrapped" }, content);
+
 function recordRow({ at_ms, user, action, detail, node_id, outcome }) {
   const [, reason] = outcome.match(/^error: (.*)/s) ?? [];
   const result = reason ? badge("error", "bad") : badge(outcome, outcome === "done" ? "good" : "warn");
   const when = h("time", { class: "muted" }, dateTime(at_ms));
   const details = [detail, reason && h("span", { class: "reason muted" }, reason)];
-  return [when, user, h("strong", { class: "nowrap" }, action), details, node_id, result];
+  return [when, wrapped(user), h("strong", {}, action), wrapped(details), node_id, result];
 }

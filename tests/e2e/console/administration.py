@@ -46,6 +46,9 @@ def audit_log_is_filtered(person, node, *_):
 
 
 def audit_log_has_room_for_errors(person, node, *_):
+    role = "long" * 50
+    node.call("/v3/auth/role/add", {"name": role})
+    node.call("/v3/auth/role/grant", {"name": role, "perm": {"key": "YQ=="}})
     with node.cli("refused", "member", "promote", "99") as refused:
         assert refused.process.wait(PATIENCE_S) != 0
     person.open(node.url, "#audit")
@@ -53,6 +56,8 @@ def audit_log_has_room_for_errors(person, node, *_):
     person.photograph("audit-error")
     width = person.driver.execute_script("return document.querySelector('td span.muted').offsetWidth")
     assert width >= 250, f"the error is only {width} pixels wide"
+    hidden = person.driver.execute_script("const it = document.querySelector('.scroll'); return it.scrollWidth - it.clientWidth")
+    assert hidden == 0, f"{hidden} pixels of the outcome are out of view"
 
 
 def _run(*command):
