@@ -183,8 +183,8 @@ impl Reload {
         tokio::task::spawn_blocking(read).await?
     }
 
-    /// Updates this node's `aspen doctor` findings about settings that were not applied: a refused reload, and configured users
-    /// that were skipped for lack of a password.
+    /// Updates this node's `aspen doctor` findings about settings that were not applied: a refused reload, settings
+    /// that need a restart, and configured users that were skipped for lack of a password.
     fn report(&self) {
         let replica = &self.service.replica;
         let own = self.metadata.node_id();
@@ -195,6 +195,16 @@ impl Reload {
         }
         let is_refused = *self.source.unapplied.borrow() == Some(REFUSED);
         replica.findings.set(RELOAD_REFUSED, Vec::from_iter(is_refused.then(|| findings::refused(&node))));
+        let later =
+            self.awaiting_restart(&self.in_force.lock().expect("no code panics while it holds this lock"));
+        replica.findings.set("restart_needed", Vec::from_iter(findings::restart_needed(&node, &later)));
+    }
+
+    /// Returns the names of the settings in `loaded` that have changed since the start, and that no reload applies.
+    fn awaiting_restart(&self, loaded: &Loaded) -> Vec<&'static str> {
+        let changed = loaded.differing(&self.at_start);
+        let fixed = KEYS.iter().filter(|key| !key.reloadable).map(|key| key.name);
+        fixed.filter(|name| changed.contains(name)).collect()
     }
 
     /// Whether the node still waits to join a cluster, and `config` gives it a different join ticket than it started with. This
@@ -242,9 +252,7 @@ impl Reload {
         if has_new_ticket || (has_new_list && is_waiting && loaded.config.declares_members()) {
             self.restart.ask(RELOADED);
         }
-        let changed_since_start = loaded.differing(&self.at_start);
-        let fixed = KEYS.iter().filter(|key| !key.reloadable).map(|key| key.name);
-        let later: Vec<&str> = fixed.filter(|name| changed_since_start.contains(name)).collect();
+        let later = self.awaiting_restart(&loaded);
         if later.is_empty() {
             tracing::info!("reloaded the configuration");
         } else {

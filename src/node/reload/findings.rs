@@ -1,5 +1,7 @@
 //! Builds the `aspen doctor` findings about settings that a node has not applied.
 
+use std::path::Path;
+
 use aspen_access::declared::Declared;
 use aspen_model::{Finding, Severity};
 use aspen_service::replica::own_findings::RELOAD_REFUSED;
@@ -18,14 +20,48 @@ pub(super) fn refused(node: &str) -> Finding {
     Finding::new(Severity::Critical, RELOAD_REFUSED, message, action)
 }
 
+/// Builds the finding that a reload has changed `settings`, which the node reads only when it starts.
+pub(super) fn restart_needed(node: &str, settings: &[&str]) -> Option<Finding> {
+    let message = format!(
+        "node {node} has changed settings that take effect only after a restart: {}",
+        settings.join(", ")
+    );
+    let action = "restart it (`systemctl restart aspen`), one member at a time";
+    (!settings.is_empty()).then(|| Finding::new(Severity::Warning, "restart_needed", message, action))
+}
+
 pub(super) fn skipped_users(node: &str, declared: &Declared) -> Vec<Finding> {
-    let action = "put the password into that file or systemd credential, and reload the node (`systemctl reload aspen`). Before systemd 260, a credential needs a restart instead. Until then, the node neither creates nor changes that user";
     let findings = declared.skipped.iter().take(SKIPPED_USERS_MAX_COUNT).map(|(user, path)| {
         let message = format!(
             "node {node} skips the declared user {user}, because its password_file {} is missing or empty",
             path.display()
         );
-        Finding::new(Severity::Warning, "password_missing", message, action)
+        Finding::new(Severity::Warning, "password_missing", message, password_advice(path))
     });
     findings.collect()
+}
+
+/// Says how to supply a missing password. A `password_file` without a directory usually names a systemd credential.
+fn password_advice(path: &Path) -> String {
+    let name = path.display();
+    let steps = if path.parent() == Some(Path::new("")) {
+        format!(
+            "put the password into /etc/credstore/{name}, add `LoadCredential={name}` to the unit (`systemctl edit aspen`), and restart the node. From systemd 254 on, a name that begins with `aspen.password.` needs no such line. Without systemd, write the file {name}, and reload the node"
+        )
+    } else {
+        "put the password into that file or systemd credential, and reload the node (`systemctl reload aspen`). Before systemd 260, a credential needs a restart instead".to_owned()
+    };
+    format!("{steps}. Until then, the node neither creates nor changes that user")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_credential_that_the_unit_lacks_needs_a_line_there() {
+        let advice = |path| password_advice(Path::new(path));
+        assert!(advice("aspen.password.app").contains("`LoadCredential=aspen.password.app`"));
+        assert!(!advice("/run/credentials/aspen.service/aspen.password.app").contains("LoadCredential"));
+    }
 }

@@ -129,6 +129,9 @@ fn a_hangup_has_the_settings_read_again_and_bad_ones_change_nothing() {
     write("log_filter = \"debug\"\n[kv]\nhistory_revisions = 5000\n");
     reload(&node, "changed the log filter from 'info' to 'debug'");
     await_line(&node, "these settings take effect only after a restart: kv.history_revisions");
+    wait_until("doctor names the setting", || {
+        node.get("/doctor").body.contains("restart: kv.history_revisions")
+    });
 
     write("log_filter = \"aspen=loud\"\n");
     reload(&node, "cannot reload the configuration");
@@ -146,6 +149,7 @@ fn a_hangup_has_the_settings_read_again_and_bad_ones_change_nothing() {
     ));
     reload(&node, "reloaded the configuration\n");
     assert_eq!(warnings_count(), 2, "the setting has its value from the start again");
+    wait_until("doctor asks for no restart", || !node.get("/doctor").body.contains("restart_needed"));
     assert!(node.get("/peers").body.contains(key), "a further peer is known at once");
     assert!(node.terminate().success());
 }
