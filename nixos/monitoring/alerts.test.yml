@@ -309,6 +309,21 @@ tests:
               summary: A TLS certificate or CA of a expires in 1d 0h 10m 0s.
               description: Run `aspen doctor`, which names it, and renew it in tls_cert or client_ca. The node needs no restart.
 
+  - name: short-lived certificates alert only from their warning time on
+    interval: 1m
+    input_series:
+      - {series: 'aspen_tls_certificate_expiry_timestamp_seconds{job="aspen", instance="a"}', values: 217800x50}
+      - {series: 'aspen_tls_certificate_warning_timestamp_seconds{job="aspen", instance="a"}', values: 1800x50}
+      - {series: 'aspen_tls_certificate_expiry_timestamp_seconds{job="aspen", instance="b"}', values: 9000x50}
+      - {series: 'aspen_tls_certificate_warning_timestamp_seconds{job="aspen", instance="b"}', values: 1800x50}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 25m, exp_samples: []}
+      - expr: *firing
+        eval_time: 45m
+        exp_samples:
+          - {labels: '{alertname="AspenCertificateExpiresSoon"}', value: 1}
+          - {labels: '{alertname="AspenCertificateExpires"}', value: 1}
+
   - name: the certificates of clients run out and are renewed
     interval: 1m
     input_series:

@@ -242,15 +242,20 @@ groups:
 
   - name: aspen-access
     rules:
+      # The warning time is later for short-lived certificates. Nodes up to 0.1.6 do not report it.
       - alert: AspenCertificateExpiresSoon
-        expr: aspen_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400 >= 86400
+        expr: >-
+          aspen_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400 >= 86400
+          unless aspen_tls_certificate_warning_timestamp_seconds > time()
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: A TLS certificate or CA of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}.
           description: Run `aspen doctor`, which names it, and renew it in tls_cert or client_ca. The node needs no restart.
       - alert: AspenCertificateExpires
-        expr: aspen_tls_certificate_expiry_timestamp_seconds - time() < 86400
+        expr: >-
+          aspen_tls_certificate_expiry_timestamp_seconds - time() < 86400
+          unless aspen_tls_certificate_warning_timestamp_seconds > time()
         labels: {severity: critical}
         annotations:
           summary: A TLS certificate or CA of {{ $labels.instance }} expires within a day, or has expired.

@@ -115,7 +115,7 @@ impl Tls {
         Ok(Self(Arc::new(Inner { source, in_force, clients: Mutex::default() })))
     }
 
-    /// Returns the certificates that have expired, or will within two weeks. Those from the node's TLS files come first, then
+    /// Returns the certificates that have expired, or are about to. Those from the node's TLS files come first, then
     /// those of connected clients. Each group is sorted by expiry.
     pub fn expiring(&self) -> Vec<Expiry> {
         let mut clients = self.clients().expiries();
@@ -163,6 +163,9 @@ impl Tls {
         if let Some(first) = self.0.in_force.borrow().expiries.first() {
             metrics::gauge!("aspen_tls_certificate_expiry_timestamp_seconds")
                 .set(first.at.timestamp() as f64);
+        }
+        if let Some(at_s) = self.0.in_force.borrow().expiries.iter().map(|expiry| expiry.due_at_s).min() {
+            metrics::gauge!("aspen_tls_certificate_warning_timestamp_seconds").set(at_s as f64);
         }
         let mut clients = self.clients();
         for (name, at_s) in clients.sample(Instant::now()) {

@@ -110,8 +110,12 @@ const NODE: &[Metric] = &[
         "Unix time at which the first of the certificates in `tls_cert` and `client_ca` expires",
     ),
     gauge(
+        "aspen_tls_certificate_warning_timestamp_seconds",
+        "Unix time from which `aspen doctor` warns that a certificate in `tls_cert` or `client_ca` expires",
+    ),
+    gauge(
         "aspen_tls_client_certificate_expiry_timestamp_seconds",
-        "Unix time at which the chain of a connected client expires, if that is within 14 days; otherwise 0",
+        "Unix time at which the chain of a connected client expires, if `aspen doctor` warns of that; otherwise 0",
     )
     .by(&["client"]),
     gauge(

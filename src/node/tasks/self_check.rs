@@ -87,7 +87,7 @@ fn certificates(node: &str, expiring: Vec<Expiry>) -> Vec<Finding> {
     findings
 }
 
-fn certificate(node: &str, Expiry { at, role, subject }: Expiry) -> Finding {
+fn certificate(node: &str, Expiry { at, role, subject, .. }: Expiry) -> Finding {
     let has_expired = at.timestamp() < (now_ms() / 1_000).cast_signed();
     let (severity, code) = match role {
         CertificateRole::Client(_) => (Severity::Warning, "client_certificate_expires"),

@@ -10,8 +10,12 @@ use x509_parser::time::ASN1Time;
 
 use super::summary::Summary;
 
-/// A certificate is reported once it expires in less than this time. The alert `AspenCertificateExpiresSoon` uses the same threshold.
-const NOTICE_S: i64 = 14 * 24 * 60 * 60;
+/// No certificate is reported earlier than this before it expires. The alerts on certificates have the same limit.
+const NOTICE_MAX_S: i64 = 14 * 24 * 60 * 60;
+
+/// A short-lived certificate is reported in the last twelfth of its lifetime, when an automatic renewal is overdue.
+/// ACME clients renew with a third left, and Kubernetes on NixOS with a tenth.
+const NOTICE_DIVISOR: i64 = 12;
 
 /// Interval at which a connected client's certificate is verified again. Each check costs a signature verification.
 pub(super) const CLIENT_CHECK_INTERVAL_MS: u64 = 30_000;
@@ -45,6 +49,8 @@ pub enum CertificateRole {
 pub struct Expiry {
     /// The last second in which the certificate is valid.
     pub at: ASN1Time,
+    /// The Unix time from which the certificate is reported.
+    pub(super) due_at_s: i64,
     /// What the node uses the certificate for.
     pub role: CertificateRole,
     /// The certificate's subject, for use in messages.
@@ -53,12 +59,15 @@ pub struct Expiry {
 
 impl Expiry {
     pub(super) fn of(certificate: &Summary, role: CertificateRole) -> Self {
-        Self { at: certificate.validity.not_after, role, subject: certificate.subject.clone() }
+        let at = certificate.validity.not_after;
+        let lifetime_s = at.timestamp() - certificate.validity.not_before.timestamp();
+        let due_at_s = at.timestamp() - (lifetime_s / NOTICE_DIVISOR).clamp(0, NOTICE_MAX_S);
+        Self { at, due_at_s, role, subject: certificate.subject.clone() }
     }
 
     /// Whether the certificate has expired, or will expire soon enough to be reported.
     pub(super) fn is_due(&self) -> bool {
-        self.at.timestamp() - ASN1Time::now().timestamp() < NOTICE_S
+        self.due_at_s <= ASN1Time::now().timestamp()
     }
 }
 
@@ -122,6 +131,14 @@ mod tests {
     fn ending(at_s: i64) -> Summary {
         let [not_before, not_after] = [0, at_s].map(|at_s| ASN1Time::from_timestamp(at_s).unwrap());
         Summary { user: String::new(), subject: String::new(), validity: Validity { not_before, not_after } }
+    }
+
+    #[test]
+    fn the_notice_shrinks_with_the_lifetime() {
+        for (lifetime_days, notice_hours) in [(1, 2), (6, 12), (30, 60), (90, 180), (365, 14 * 24)] {
+            let expiry = Expiry::of(&ending(lifetime_days * DAY_S), CertificateRole::Node);
+            assert_eq!(expiry.at.timestamp() - expiry.due_at_s, notice_hours * 3_600, "{lifetime_days} days");
+        }
     }
 
     #[test]

@@ -96,6 +96,22 @@ async fn doctor_and_the_metrics_cover_the_chain_client_ca_and_connected_clients(
     put(&node, files(dir, "ca", Some("admin"))).await.unwrap();
 }
 
+#[test]
+fn a_new_short_lived_certificate_is_not_reported() {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
+    signed(dir, &Authority::new(dir, "ca"), "server", |params| {
+        end_in(params, 12 * DAY_S);
+        params.not_before = params.not_after - Duration::from_secs(12 * DAY_S);
+    });
+    let metrics = free_tcp_port();
+    let node = start(dir, &["--metrics-addr", &metrics.to_string()]);
+    wait_until("the warning is set for the last day", || {
+        days_left(metrics, "aspen_tls_certificate_warning_timestamp_seconds") == Some(11)
+    });
+    assert!(!node.log().contains("expires on"));
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn the_log_names_a_client_before_and_when_it_is_disconnected() {
     let temporary = tempfile::tempdir().unwrap();
