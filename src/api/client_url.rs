@@ -52,6 +52,11 @@ impl ClientUrl {
         &self.text
     }
 
+    /// Returns the host that a client expects in the server's certificate, or `None` if the URL does not use TLS.
+    pub fn tls_host(&self) -> Option<&str> {
+        self.text.starts_with("https://").then_some(self.host.as_str())
+    }
+
     /// Returns the URL's host as an `AllowedHost`, which accepts requests addressed to that host.
     pub fn host(&self) -> AllowedHost {
         AllowedHost::new(&self.host)

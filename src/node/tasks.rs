@@ -1,5 +1,6 @@
 //! Runs the tasks of a node under its supervisor. The submodule `list` starts the background tasks of a Raft member.
 
+mod certificate_check;
 pub(crate) mod list;
 mod peers;
 mod presence;

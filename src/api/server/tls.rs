@@ -7,6 +7,7 @@
 pub(crate) mod expiry;
 pub(crate) mod issued;
 mod summary;
+mod usability;
 
 use std::io;
 use std::path::PathBuf;

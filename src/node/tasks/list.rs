@@ -25,6 +25,7 @@ use aspen_transport::peer::discovery::gossip::Gossip;
 use aspen_transport::peer::discovery::nat::report_observed_addresses;
 use aspen_transport::peer::discovery::vouchers;
 
+use super::certificate_check::CertificateCheck;
 use super::scrub_schedule::scrub;
 use super::self_check::SelfCheck;
 use super::{Tasks, peers, presence};
@@ -63,7 +64,7 @@ pub(crate) fn start(tasks: &Tasks<'_>, member: &Member<'_>) {
 
 fn storage(
     tasks: &Tasks<'_>,
-    Member { resources, started, services, comparison, presence, .. }: &Member<'_>,
+    Member { resources, started, services, cluster, comparison, presence, .. }: &Member<'_>,
 ) {
     let Resources { config, medium, metadata, data_dir, .. } = resources;
     let (every_entries, every_bytes) = (config.raft.snapshot_every_entries, config.raft.snapshot_every_bytes);
@@ -99,6 +100,14 @@ fn storage(
         replica: services.replica.clone(),
         data_dir: matches!(medium, Medium::DataDir).then(|| data_dir.path().to_owned()),
         tls: resources.tls.clone(),
+        certificate: resources.tls.clone().filter(|_| config.tls_cert.is_some()).map(|tls| {
+            CertificateCheck {
+                tls,
+                advertised: config.advertise_client_urls.clone(),
+                listens_on: config.http_addr.ip(),
+                cluster: Arc::clone(cluster),
+            }
+        }),
         unix_socket: resources.config.unix_socket.clone(),
     };
     tasks.keep_fallible("self-check", &check, SelfCheck::run);

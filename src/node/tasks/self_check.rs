@@ -17,6 +17,7 @@ use aspen_store::state::disk_space::NoSpace;
 use aspen_store::state::store::SNAPSHOT_DIR;
 use bytesize::ByteSize;
 
+use super::certificate_check::CertificateCheck;
 use crate::os::statvfs;
 
 /// The pause between two checks for problems of this machine. Each check only lists a few small directories.
@@ -33,6 +34,7 @@ pub(super) struct SelfCheck {
     /// The data directory to check, or `None` if the node is configured to keep its data in memory.
     pub data_dir: Option<PathBuf>,
     pub tls: Option<Tls>,
+    pub certificate: Option<CertificateCheck>,
     pub unix_socket: Option<PathBuf>,
 }
 
@@ -61,6 +63,7 @@ impl SelfCheck {
         let now = Instant::now();
         let is_full = matches!(disk.status(now).state, DiskState::Full | DiskState::Exhausted);
         let findings = [
+            self.certificate.as_ref().and_then(|check| check.finding(&node)),
             self.unix_socket.as_deref().and_then(|path| missing_socket(&node, path)),
             dir.and_then(|dir| volatile(&node, dir)),
             dir.filter(|dir| is_full && statvfs::lacks_inodes(dir)).map(|dir| no_inodes(&node, dir)),

@@ -7,6 +7,7 @@ mod kinds;
 mod like_etcd;
 mod on_the_node;
 mod remedies;
+mod unusable;
 
 use std::io::{Read, Write};
 use std::net::SocketAddr;
