@@ -142,6 +142,13 @@ impl AccessList {
         header.strip_prefix("Bearer ").map(str::to_owned)
     }
 
+    /// Returns 16 bits of a hash of each node token, by which members compare their tokens. They must stay stable.
+    pub fn token_fingerprints(&self) -> Vec<u16> {
+        let configured = lock(&self.0.configured);
+        let hashes = configured.tokens.iter().map(|token| Sha256::digest(token.header()));
+        hashes.map(|hash| u16::from_be_bytes([hash[0], hash[1]])).collect()
+    }
+
     pub fn is_node_token(&self, sent: &[u8]) -> bool {
         lock(&self.0.configured).tokens.iter().any(|token| token.matches(sent))
     }

@@ -8,6 +8,7 @@ use aspen_model::json::{TopForm, TopReplyForm};
 use aspen_model::{Activity, NodeId, RestartTurn};
 use aspen_raft::RaftHandle;
 use aspen_service::Services;
+use aspen_service::doctor::Fingerprints;
 use aspen_service::members::RaftCluster;
 use aspen_store::state::StateReader;
 use aspen_store::state::disk_health::DiskHealth;
@@ -62,6 +63,9 @@ pub trait Host: Send + Sync + 'static {
     /// Returns the state of this node's wait for a restart, or `None` if the node is not waiting to restart. Voters take turns
     /// so that only one restarts at a time.
     fn restart_turn(&self) -> Option<RestartTurn>;
+
+    /// The fingerprints of the node's current cluster secret and tokens.
+    fn fingerprints(&self) -> Fingerprints;
 
     /// The current log filter.
     fn log_filter(&self) -> String;

@@ -16,7 +16,7 @@ use aspen_model::{
 };
 use aspen_raft::backend::{ClusterController, NodeAgents};
 use aspen_raft::clock_offset::ClockOffset;
-use aspen_service::doctor;
+use aspen_service::doctor::{self, Fingerprints};
 use aspen_service::members::reconciler::{Poll, Report};
 use aspen_service::replica::Replica;
 use aspen_service::replica::reports::{Answer, CLOCKS_WAIT_MS, Call};
@@ -39,6 +39,9 @@ const CHECK_INTERVAL_MS: u64 = 250;
 
 /// The longer interval that is used instead of `CHECK_INTERVAL_MS` once this node is serving and has read the clocks of all voters.
 const CHECK_SETTLED_INTERVAL_MS: u64 = 1_000;
+
+/// The first release that answers a request for its fingerprints. Earlier ones would drop the call.
+const FINGERPRINTS_SINCE: [u32; 3] = [0, 1, 7];
 
 /// Maximum length of a log filter that an operator sets on a node.
 const LOG_FILTER_MAX_BYTES: usize = 1_024;
@@ -151,6 +154,24 @@ impl Agents {
         views
     }
 
+    /// Fetches the fingerprints of a member's secrets, if that member has sent a report.
+    async fn fingerprints(&self, view: &NodeView) -> Option<(NodeId, Fingerprints)> {
+        let report = view.report.as_ref()?;
+        let numbers =
+            report.version.split(|c: char| !c.is_ascii_digit()).map_while(|it| it.parse::<u32>().ok());
+        let fingerprints = if numbers.lt(FINGERPRINTS_SINCE) {
+            // The secret of such a member has only one line, whose fingerprint is in its report.
+            let secret = report.vitals.as_ref()?.declaration.as_ref()?.secret_check?;
+            Fingerprints { secrets: vec![secret], ..Fingerprints::default() }
+        } else {
+            self.actors
+                .control_actor_of(view.node_id)?
+                .fingerprints(timeout_of(&AgentRequest::Report))
+                .await?
+        };
+        Some((view.node_id, fingerprints))
+    }
+
     fn is_member(&self, node_id: NodeId) -> bool {
         // A node that belongs to no cluster can still be asked about itself.
         node_id == self.actors.own.node_id()
@@ -200,7 +221,9 @@ impl NodeAgents for Agents {
         for member in status.members.iter_mut().filter(|member| member.name.is_none()) {
             member.name = self.replica.name_of(member.node_id);
         }
-        Ok(doctor::diagnose(own, &status.members, &joint_voters, &answers))
+        let calls: Vec<_> = answers.iter().map(|(view, _)| self.fingerprints(view)).collect();
+        let fingerprints = join_all(calls).await.into_iter().flatten().collect();
+        Ok(doctor::diagnose(own, &status.members, &joint_voters, &answers, &fingerprints))
     }
 
     async fn share_chain_progress(&self) {

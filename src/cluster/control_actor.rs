@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use aspen_model::json::{TopForm, TopReplyForm};
 use aspen_model::{AgentError, AgentRequest, ClusterError, ClusterStatus, KvError, NodeId, TicketId};
 use aspen_raft::forward::{ForwardError, ForwardRequest};
+use aspen_service::doctor::Fingerprints;
 use aspen_service::replica::chain_progress::ChainReport;
 use async_trait::async_trait;
 use bytesize::ByteSize;
@@ -56,6 +57,9 @@ pub trait ControlHandler: Send + Sync + 'static {
     /// Stores the caller's progress report for the continuous backup (called a chain), if it is newer than this node's own.
     /// Returns the newer of the two reports.
     fn chain(&self, report: Option<ChainReport>) -> Option<ChainReport>;
+
+    /// The fingerprints of the node's current cluster secret and tokens.
+    fn fingerprints(&self) -> Fingerprints;
 
     /// Measures the load of the node's clients for the duration in `request`. Returns `None` if too many
     /// measurements are in progress.
@@ -205,6 +209,11 @@ impl ControlRef {
         self.call(|reply| ControlMessage::Top(Json::new(request), reply), timeout).await.ok()?
     }
 
+    /// Asks for the fingerprints of the member's secrets. Returns `None` if it has sent none, for whatever reason.
+    pub(crate) async fn fingerprints(&self, timeout: Duration) -> Option<Fingerprints> {
+        self.call(ControlMessage::Fingerprints, timeout).await.ok()
+    }
+
     async fn call<T: Send + 'static>(
         &self,
         message: impl FnOnce(RpcReplyPort<Json<T>>) -> ControlMessage,
@@ -301,6 +310,7 @@ impl Actor for ControlActor {
             ControlMessage::Top(Json(request), reply) => {
                 state.spawn(reply, async move { handler.measure_load(request.ok()?).await });
             }
+            ControlMessage::Fingerprints(reply) => state.spawn(reply, async move { handler.fingerprints() }),
             ControlMessage::Init(reply) => {
                 tracing::info!("the control actor takes a call from node {node_id}: init");
                 state.spawn(reply, async move { handler.init().await });

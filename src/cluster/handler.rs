@@ -11,6 +11,7 @@ use aspen_model::json::{TopForm, TopReplyForm};
 use aspen_model::{AgentReply, AgentRequest, ClusterError, ClusterStatus, limits};
 use aspen_raft::backend::ClusterController;
 use aspen_raft::forward::{ForwardHandler, ForwardRequest};
+use aspen_service::doctor::Fingerprints;
 use aspen_service::replica::chain_progress::ChainReport;
 use aspen_service::replica::reports::POLLER_TIMEOUT_MS;
 use async_trait::async_trait;
@@ -79,6 +80,10 @@ impl ControlHandler for Agent {
     fn chain(&self, report: Option<ChainReport>) -> Option<ChainReport> {
         self.service.replica.chain.merge(report);
         self.service.replica.chain.last()
+    }
+
+    fn fingerprints(&self) -> Fingerprints {
+        self.host.fingerprints()
     }
 
     async fn measure_load(&self, request: TopForm) -> Option<TopReplyForm> {

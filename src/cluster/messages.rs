@@ -7,6 +7,7 @@
 use aspen_model::json::{TopForm, TopReplyForm};
 use aspen_model::{AgentError, AgentReply, AgentRequest, ClusterError, ClusterStatus, NodeId};
 use aspen_raft::forward::{ForwardReply, ForwardRequest};
+use aspen_service::doctor::Fingerprints;
 use aspen_service::replica::chain_progress::ChainReport;
 use ractor::{BytesConvertable, RpcReplyPort};
 use ractor_cluster::RactorClusterMessage;
@@ -47,6 +48,9 @@ pub enum ControlMessage {
     /// Measure the load of the node's clients. Only builds that support cluster version 5 know this call.
     #[rpc]
     Top(Json<TopForm>, RpcReplyPort<Json<Option<TopReplyForm>>>),
+    /// Return the fingerprints of the node's secrets, for `aspen doctor`. Releases up to 0.1.6 do not know this call.
+    #[rpc]
+    Fingerprints(RpcReplyPort<Json<Fingerprints>>),
 }
 
 /// A node's answer to a request for its status report, or for an operation such as a snapshot.

@@ -11,6 +11,7 @@ use std::time::Duration;
 use aspen_model::json::{TopForm, TopReplyForm};
 use aspen_model::{AgentError, AgentReply, AgentRequest, ClusterError, ClusterStatus, Election, NodeId};
 use aspen_raft::forward::{ForwardError, ForwardReply, ForwardRequest};
+use aspen_service::doctor::Fingerprints;
 use aspen_service::replica::chain_progress::ChainReport;
 use async_trait::async_trait;
 use iroh::endpoint::{PortmapperConfig, presets};
@@ -75,6 +76,10 @@ impl ControlHandler for Stub {
 
     async fn hash(&self, _: HashCall) -> Option<Hashed> {
         None
+    }
+
+    fn fingerprints(&self) -> Fingerprints {
+        Fingerprints::default()
     }
 
     async fn measure_load(&self, _: TopForm) -> Option<TopReplyForm> {

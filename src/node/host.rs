@@ -5,12 +5,14 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use aspen_access::AccessList;
 use aspen_client::printable;
 use aspen_cluster::agent::Host;
 use aspen_cluster::messages::ANSWER_MAX_BYTES;
 use aspen_model::json::{TopForm, TopReplyForm};
 use aspen_model::limits::{RECENT_PROBLEM_MAX_BYTES, RECENT_PROBLEMS_MAX_COUNT};
 use aspen_model::{Activity, RestartTurn};
+use aspen_service::doctor::Fingerprints;
 use async_trait::async_trait;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -18,6 +20,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::Loaded;
+use crate::declaration::MemberSettings;
 use crate::logging::{LogControl, TelemetryError};
 use crate::metrics::Metrics;
 
@@ -32,6 +35,10 @@ pub(super) struct ProcessHost {
     pub logs: LogControl,
     /// The settings that were loaded at startup, or by the last successful reload.
     pub settings: Arc<Mutex<Loaded>>,
+    pub members: watch::Receiver<MemberSettings>,
+    pub access: AccessList,
+    /// The setting `auto_tls` as it was at startup, because no reload applies it.
+    pub auto_tls: bool,
     pub metrics: Metrics,
     pub data_dir: PathBuf,
     /// Allows only one listing of the data directory at a time, so that a hanging disk blocks at most one thread. The listing
@@ -61,6 +68,11 @@ impl Host for ProcessHost {
 
     fn restart_turn(&self) -> Option<RestartTurn> {
         *self.turn.borrow()
+    }
+
+    fn fingerprints(&self) -> Fingerprints {
+        let secrets = self.members.borrow().secret_fingerprints();
+        Fingerprints { secrets, tokens: self.access.token_fingerprints(), auto_tls: self.auto_tls }
     }
 
     fn log_filter(&self) -> String {

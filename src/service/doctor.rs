@@ -5,18 +5,20 @@
 //! lists the problems. These include problems reported by the members, and by the leader's reconciler, which changes the
 //! membership automatically.
 
+mod access;
 mod advice;
 mod declarations;
 mod findings;
 mod topology;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use aspen_model::{
     ClusterStatus, Diagnosis, Loss, Member, MemberCheck, NodeId, NodeReport, NodeView, Severity,
 };
 use aspen_raft::clock_offset::ClockOffset;
 
+pub use self::access::Fingerprints;
 use self::topology::{Node, Outage, Topology};
 
 /// Diagnoses the cluster from the viewpoint of node `own`. A member with no report in `answers` counts as down. The exception is
@@ -26,6 +28,7 @@ pub fn diagnose(
     members: &[Member],
     joint_voters: &[BTreeSet<NodeId>],
     answers: &[(NodeView, Option<ClockOffset>)],
+    fingerprints: &BTreeMap<NodeId, Fingerprints>,
 ) -> Diagnosis {
     let topology = Topology::new(own, members, joint_voters, answers);
     let named = topology.named(own);
@@ -42,7 +45,7 @@ pub fn diagnose(
             members: Vec::new(),
         };
     }
-    let findings = findings::all(&named, own_report, &topology);
+    let findings = findings::all(&named, own_report, &topology, fingerprints);
     let critical = findings.iter().find(|finding| finding.severity == Severity::Critical);
     let is_available = topology.has_working_quorum() && topology.has_leader();
     let of_members = members.iter().map(|member| Outage { node: Some(member.node_id), relay: None });

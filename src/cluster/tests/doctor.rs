@@ -1,11 +1,11 @@
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use aspen_model::{
     Declaration, Diagnosis, DiskState, Finding, Listed, Member, NodeId, NodeState, NodeView, PathType,
     PublicKey, Role, Severity,
 };
 use aspen_raft::clock_offset::ClockOffset;
-use aspen_service::doctor::diagnose;
+use aspen_service::doctor::{Fingerprints, diagnose};
 
 use crate::test_reports::{healthy, report, vitals};
 
@@ -17,6 +17,7 @@ struct Cluster {
     joint_voters: Vec<BTreeSet<NodeId>>,
     views: Vec<NodeView>,
     clock: Option<ClockOffset>,
+    fingerprints: BTreeMap<NodeId, Fingerprints>,
 }
 
 impl Cluster {
@@ -40,6 +41,7 @@ impl Cluster {
             views: healthy(count.into()),
             joint_voters: Vec::new(),
             clock: None,
+            fingerprints: BTreeMap::new(),
         }
     }
 
@@ -85,7 +87,7 @@ impl Cluster {
 
     fn diagnose(&self) -> Diagnosis {
         let answers: Vec<_> = self.views.iter().map(|view| (view.clone(), self.clock)).collect();
-        diagnose(NodeId(1), &self.members, &self.joint_voters, &answers)
+        diagnose(NodeId(1), &self.members, &self.joint_voters, &answers, &self.fingerprints)
     }
 
     /// Checks the losses that are not survived, and the codes of the findings.
@@ -274,7 +276,7 @@ fn a_critical_finding_of_members_is_shown_once_and_the_cluster_is_not_called_fin
 }
 
 #[test]
-fn lists_and_secrets_are_compared_between_the_members_that_have_them() {
+fn lists_are_compared_between_the_members_that_have_them() {
     Cluster::new(3, 1).listing(&[&[2, 3], &[3, 2, 1], &[1, 2]]).expect(&[], &[]);
     let mut cluster = Cluster::new(3, 0).listing(&[&[2, 3], &[1, 3], &[1, 2, 4]]);
     cluster.members[2].name = Some("oslo".to_owned());
@@ -284,11 +286,49 @@ fn lists_and_secrets_are_compared_between_the_members_that_have_them() {
             .message
             .ends_with(": the key 0404040404 is listed on 3 (oslo), but not on 1, 2")
     );
+}
 
+/// Three voters. Each letter stands for one line of a member's secret or token file.
+fn holding(lines: [&str; 3], fingerprints: fn(Vec<u16>) -> Fingerprints) -> Cluster {
+    let each = lines.map(|lines| fingerprints(lines.encode_utf16().collect()));
+    Cluster { fingerprints: (1..).map(NodeId).zip(each).collect(), ..Cluster::new(3, 0) }
+}
+
+#[test]
+fn secrets_differ_only_if_a_member_refuses_the_one_that_another_uses() {
+    let plain = |secrets| Fingerprints { secrets, ..Fingerprints::default() };
+    let derived = |secrets: Vec<u16>| Fingerprints { tokens: secrets.clone(), secrets, auto_tls: true };
+    for lines in [["a", "a", ""], ["ab", "a", "a"], ["ba", "ab", "ab"], ["b", "b", "ba"]] {
+        holding(lines, plain).expect(&[], &[]);
+        holding(lines, derived).expect(&[], &[]);
+    }
+    for lines in [["b", "b", "a"], ["a", "ab", "ba"], ["ab", "ab", "b"]] {
+        holding(lines, plain).expect(&[], &["secrets_differ"]);
+        let diagnosis = holding(lines, derived).diagnose();
+        let [finding] = &diagnosis.findings[..] else { panic!("{diagnosis:?}") };
+        assert!(finding.message.ends_with("secrets: one on 1, 2; one on 3"), "{finding:?}");
+        assert!(!diagnosis.is_fault_tolerant);
+    }
+}
+
+#[test]
+fn tokens_differ_only_if_none_works_on_all_members() {
+    let tokens = |tokens| Fingerprints { tokens, ..Fingerprints::default() };
+    for lines in [["", "", ""], ["", "a", "a"], ["ba", "a", "a"], ["ab", "ab", "b"]] {
+        holding(lines, tokens).expect(&[], &[]);
+    }
+    for lines in [["a", "a", "b"], ["a", "ab", "b"]] {
+        holding(lines, tokens).expect(&[], &["tokens_differ"]);
+    }
+}
+
+#[test]
+fn members_need_a_url_of_their_own() {
     let mut cluster = Cluster::new(3, 0);
-    for (id, check, codes) in [(1, 7, &[][..]), (2, 7, &[]), (3, 8, &["secrets_differ"])] {
-        vitals(cluster.view(id)).declaration =
-            Some(Declaration { secret_check: Some(check), ..Declaration::default() });
+    for (id, host, codes) in
+        [(1, "berlin", &[][..]), (2, "paris", &[]), (3, "berlin", &["client_url_shared"])]
+    {
+        report(cluster.view(id)).client_urls = vec!["https://all:1".to_owned(), format!("https://{host}:1")];
         cluster.expect(&[], codes);
     }
 }

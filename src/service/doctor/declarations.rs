@@ -1,5 +1,4 @@
-//! Compares the members' settings, and reports where their member lists or their cluster secrets differ. A member without a list
-//! or a secret is left out of that comparison.
+//! Reports where the members' lists of members differ. A member without a list is left out of that comparison.
 
 use std::collections::BTreeMap;
 
@@ -32,21 +31,5 @@ pub(super) fn lists(topology: &Topology<'_>) -> Option<Finding> {
         let message = format!("`{setting}` differs between the members: {}", differences.join("; "));
         let action = "give all members the same list, and reload them (`systemctl reload aspen`)";
         Finding::new(Severity::Warning, "lists_differ", message, action)
-    })
-}
-
-pub(super) fn secrets(topology: &Topology<'_>) -> Option<Finding> {
-    let mut by_secret: BTreeMap<u16, Vec<String>> = BTreeMap::new();
-    for node in &topology.nodes {
-        let Some(check) = node.declaration().and_then(|declaration| declaration.secret_check) else {
-            continue;
-        };
-        by_secret.entry(check).or_default().push(node.named());
-    }
-    (by_secret.len() > 1).then(|| {
-        let each: Vec<String> = by_secret.values().map(|nodes| format!("one on {}", nodes.join(", "))).collect();
-        let message = format!("the members have different cluster secrets: {}", each.join("; "));
-        let action = "give all members the same `cluster_secret_file`, and reload them (`systemctl reload aspen`). Until then, a wiped machine may be unable to return";
-        Finding::new(Severity::Warning, "secrets_differ", message, action)
     })
 }

@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use aspen_membership::lineage::findings::{NODE_DIVERGED, NODE_ROLLED_BACK};
 use aspen_membership::recovery::watch::CLUSTER_REPLACED;
 use aspen_model::duration::human_ms;
-use aspen_model::{DiskState, Finding, NodeReport, NodeState, Severity};
+use aspen_model::{DiskState, Finding, NodeId, NodeReport, NodeState, Severity};
 use aspen_raft::consensus::observe::describe_joint;
 
 use super::topology::{Fault, Node, Occupant, Outage, Topology, relays_between};
-use super::{advice, declarations};
+use super::{Fingerprints, access, advice, declarations};
 use crate::members::applicant::WAITS_TO_JOIN;
 
 /// The doctor reports a member whose clock differs from this node's by more than this plus the measurement error. Consensus and
@@ -47,7 +47,12 @@ pub(super) fn of_outsider(own: &str, report: &NodeReport) -> Option<Vec<Finding>
 }
 
 /// All findings, the most severe first.
-pub(super) fn all(own: &str, report: Option<&NodeReport>, topology: &Topology<'_>) -> Vec<Finding> {
+pub(super) fn all(
+    own: &str,
+    report: Option<&NodeReport>,
+    topology: &Topology<'_>,
+    fingerprints: &BTreeMap<NodeId, Fingerprints>,
+) -> Vec<Finding> {
     if topology.nodes.is_empty() {
         let action = "run `aspen status` to see what it waits for";
         let message = format!("node {own} is not in a cluster yet");
@@ -71,7 +76,7 @@ pub(super) fn all(own: &str, report: Option<&NodeReport>, topology: &Topology<'_
         }
     }
     findings.extend(declarations::lists(topology));
-    findings.extend(declarations::secrets(topology));
+    findings.extend(access::findings(topology, fingerprints));
     findings.extend(relays(topology));
     findings.extend(unused_relays(topology));
     findings.extend(paths(topology));

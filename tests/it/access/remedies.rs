@@ -4,6 +4,7 @@
 
 mod administrator;
 mod clients;
+mod differences;
 mod machines;
 mod passwords;
 

@@ -1,0 +1,108 @@
+//! Compares what programs need in order to use each member: its cluster secret, its token and its advertised URLs.
+//!
+//! A member whose secret or token is absent or unknown is left out of that comparison.
+
+use std::collections::BTreeMap;
+
+use aspen_model::{Finding, NodeId, Severity};
+use serde::{Deserialize, Serialize};
+
+use super::topology::{Node, Topology};
+
+/// Sixteen bits of a hash of each of a member's secrets. They are sent only to other members, and their JSON must stay
+/// stable.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Fingerprints {
+    /// The lines of the cluster secret. The member uses the first one, and accepts all.
+    pub secrets: Vec<u16>,
+    /// The node tokens that the member accepts.
+    pub tokens: Vec<u16>,
+    /// Whether the member's CA is derived from its cluster secret.
+    pub auto_tls: bool,
+}
+
+type Member<'a> = (&'a Node<'a>, &'a Fingerprints);
+
+pub(super) fn findings(
+    topology: &Topology<'_>,
+    fingerprints: &BTreeMap<NodeId, Fingerprints>,
+) -> Vec<Finding> {
+    let members: Vec<Member<'_>> =
+        topology.nodes.iter().filter_map(|node| Some((node, fingerprints.get(&node.id())?))).collect();
+    let mut findings = shared_urls(topology);
+    let with_auto_tls: Vec<_> = members.iter().copied().filter(|(_, it)| it.auto_tls).collect();
+    if differ_in_secrets(&with_auto_tls) {
+        // Derived tokens then differ too, which needs no finding of its own.
+        findings.push(secrets(
+            &members,
+            Severity::Critical,
+            "programs refuse the certificates of some members",
+        ));
+        return findings;
+    }
+    if differ_in_secrets(&members) {
+        findings.push(secrets(&members, Severity::Warning, "a wiped machine may be unable to return"));
+    }
+    findings.extend(tokens(&members));
+    findings
+}
+
+/// Whether a member uses a secret that another one does not accept. That never happens while the secret is changed in
+/// three rounds: append the new line, swap the lines, and drop the old one.
+fn differ_in_secrets(members: &[Member<'_>]) -> bool {
+    let lists = || members.iter().map(|(_, it)| &it.secrets).filter(|list| !list.is_empty());
+    lists().any(|used| lists().any(|accepted| !accepted.contains(&used[0])))
+}
+
+fn secrets(members: &[Member<'_>], severity: Severity, effect: &str) -> Finding {
+    let message =
+        format!("the members have different cluster secrets: {}", holders(members, |it| it.secrets.first()));
+    let action = format!(
+        "give all members the same `cluster_secret_file`, and reload them (`systemctl reload aspen`). Until then, {effect}"
+    );
+    Finding::new(severity, "secrets_differ", message, action)
+}
+
+fn tokens(members: &[Member<'_>]) -> Option<Finding> {
+    let lists = || members.iter().map(|(_, it)| &it.tokens).filter(|list| !list.is_empty());
+    if lists().next()?.iter().any(|token| lists().all(|accepted| accepted.contains(token))) {
+        return None;
+    }
+    let message =
+        format!("the members have different node tokens: {}", holders(members, |it| it.tokens.first()));
+    let action = "give all members the same `http_token_file`, and reload them (`systemctl reload aspen`). Until then, a program with a node's token cannot use every member";
+    Some(Finding::new(Severity::Warning, "tokens_differ", message, action))
+}
+
+/// Lists the members in groups of the same fingerprint, such as "one on 1, 2; one on 3".
+fn holders(members: &[Member<'_>], fingerprint: fn(&Fingerprints) -> Option<&u16>) -> String {
+    let groups = grouped(members.iter().filter_map(|(node, it)| Some((fingerprint(it)?, node.named()))));
+    let mut each: Vec<String> = groups.values().map(|nodes| format!("one on {}", nodes.join(", "))).collect();
+    // Every client can read the message, so its order must not depend on the secrets.
+    each.sort();
+    each.join("; ")
+}
+
+fn shared_urls(topology: &Topology<'_>) -> Vec<Finding> {
+    let urls =
+        topology.nodes.iter().filter_map(|node| Some((node.report?.client_urls.join(", "), node.named())));
+    let shared = grouped(urls).into_iter().filter(|(urls, nodes)| !urls.is_empty() && nodes.len() > 1);
+    let action = "unless that is a load balancer, give each member its own URL in `advertise_client_urls`, and restart one member at a time";
+    let findings = shared.map(|(urls, nodes)| {
+        let message = format!(
+            "nodes {} all advertise {urls}, so programs that read the member list cannot fail over between them",
+            nodes.join(", ")
+        );
+        Finding::new(Severity::Warning, "client_url_shared", message, action)
+    });
+    findings.collect()
+}
+
+fn grouped<K: Ord>(nodes: impl Iterator<Item = (K, String)>) -> BTreeMap<K, Vec<String>> {
+    let mut groups: BTreeMap<K, Vec<String>> = BTreeMap::new();
+    for (key, node) in nodes {
+        groups.entry(key).or_default().push(node);
+    }
+    groups
+}
