@@ -100,13 +100,11 @@ fn storage(
         replica: services.replica.clone(),
         data_dir: matches!(medium, Medium::DataDir).then(|| data_dir.path().to_owned()),
         tls: resources.tls.clone(),
-        certificate: resources.tls.clone().filter(|_| config.tls_cert.is_some()).map(|tls| {
-            CertificateCheck {
-                tls,
-                advertised: config.advertise_client_urls.clone(),
-                listens_on: config.http_addr.ip(),
-                cluster: Arc::clone(cluster),
-            }
+        certificate: resources.tls.clone().map(|tls| CertificateCheck {
+            tls,
+            advertised: config.advertise_client_urls.clone(),
+            listens_on: config.http_addr.ip(),
+            cluster: Arc::clone(cluster),
         }),
         unix_socket: resources.config.unix_socket.clone(),
     };

@@ -2,7 +2,7 @@
 //! trust, so it does not check the issuer. A certificate that cannot be parsed passes, because clients may accept it.
 
 use rustls::client::verify_server_name;
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
 use x509_parser::parse_x509_certificate;
 use x509_parser::time::ASN1Time;
@@ -10,10 +10,16 @@ use x509_parser::time::ASN1Time;
 use super::Tls;
 
 impl Tls {
+    /// Returns the first certificate in `tls_cert`. A certificate that the node issues itself needs no check.
+    fn certificate_from_file(&self) -> Option<CertificateDer<'static>> {
+        let in_force = self.0.in_force.borrow();
+        (!in_force.chain.is_empty()).then(|| in_force.certificates[0].clone())
+    }
+
     /// Whether the node's certificate is valid for `host`, which is a DNS name or an IP address.
     pub fn is_valid_for(&self, host: &str) -> bool {
-        let in_force = self.0.in_force.borrow();
-        let Ok(certificate) = ParsedCertificate::try_from(&in_force.certificates[0]) else { return true };
+        let Some(own) = self.certificate_from_file() else { return true };
+        let Ok(certificate) = ParsedCertificate::try_from(&own) else { return true };
         let name = ServerName::try_from(host.trim_matches(['[', ']', '.']));
         name.is_ok_and(|name| verify_server_name(&certificate, &name).is_ok())
     }
@@ -21,8 +27,8 @@ impl Tls {
     /// Returns why clients refuse the node's certificate under any name, as the predicate of a sentence. An expired
     /// certificate is left to [`Self::expiring`].
     pub fn defect(&self) -> Option<String> {
-        let in_force = self.0.in_force.borrow();
-        let (_, certificate) = parse_x509_certificate(&in_force.certificates[0]).ok()?;
+        let own = self.certificate_from_file()?;
+        let (_, certificate) = parse_x509_certificate(&own).ok()?;
         let start = certificate.validity().not_before;
         if ASN1Time::now() < start {
             return Some(format!("is not valid before {start}, which is in the future by the node's clock"));
