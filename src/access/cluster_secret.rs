@@ -75,8 +75,15 @@ impl ClusterSecrets {
     /// Returns a 16-bit fingerprint of the first line, by which members check that they have the same secret. Sixteen
     /// bits are too few for an attacker to confirm a guessed secret.
     pub fn check(&self) -> u16 {
-        let key = hmac::Key::new(hmac::HMAC_SHA256, self.first_line().as_bytes());
-        u16::from_be_bytes(*hmac::sign(&key, b"check").as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
+        self.checks()[0]
+    }
+
+    /// Returns the fingerprint of each line, as [`Self::check`] does for the first.
+    pub fn checks(&self) -> Vec<u16> {
+        let keys = self.lines().map(|line| hmac::Key::new(hmac::HMAC_SHA256, line.as_bytes()));
+        let tags = keys.map(|key| hmac::sign(&key, b"check"));
+        tags.map(|tag| u16::from_be_bytes(*tag.as_ref().first_chunk().expect("SHA-256 has 32 bytes")))
+            .collect()
     }
 
     /// Derives the node's token from the first line.

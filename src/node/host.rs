@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aspen_access::AccessList;
+use aspen_access::cluster_secret::ClusterSecrets;
 use aspen_client::printable;
 use aspen_cluster::agent::Host;
 use aspen_cluster::messages::ANSWER_MAX_BYTES;
@@ -71,7 +72,7 @@ impl Host for ProcessHost {
     }
 
     fn fingerprints(&self) -> Fingerprints {
-        let secrets = self.members.borrow().secret_fingerprints();
+        let secrets = self.members.borrow().secrets.as_ref().map(ClusterSecrets::checks).unwrap_or_default();
         Fingerprints { secrets, tokens: self.access.token_fingerprints(), auto_tls: self.auto_tls }
     }
 
