@@ -66,7 +66,9 @@ fn unit_reloads(node: &Node, dir: &Path) -> bool {
         .replace("$MAINPID", &node.pid().to_string())
         .replace("/bin/kill", "kill")
         .replace("$$", "$");
-    let mut lines = unit.lines().filter_map(|line| line.strip_prefix("ExecReload="));
+    let lines = unit.lines().filter_map(|line| line.strip_prefix("ExecReload="));
+    // The privileged check of the credentials needs a real systemd, so tests/e2e/hosts runs it.
+    let mut lines = lines.filter(|line| !line.starts_with('+'));
     lines.all(|line| Command::new("sh").args(["-c", line]).status().unwrap().success())
 }
 
