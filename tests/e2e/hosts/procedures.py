@@ -83,7 +83,9 @@ def log_in(cluster: SecuredCluster) -> None:
         read = "curl -s --http1.1 -o /dev/null -w '%{http_code}' --cacert app/ca.pem https://berlin:4600/read --json"
         assert cluster.at_desk(read + """ '{"get": {"key": "/app/greeting"}}'""") == "401"
         nobody = "runuser -u nobody -- "
-        assert cluster.members[0].execute(nobody + "aspen get /app/greeting")[0] == 4
+        assert "sudo" in cluster.members[0].fail(nobody + "aspen --timeout 2 get /app/greeting 2>&1")
+        cluster.members[0].succeed("aspen ca >/tmp/ca.pem")
+        assert cluster.members[0].execute(nobody + "aspen --ca-cert /tmp/ca.pem get /app/greeting")[0] == 4
         cluster.members[0].fail(nobody + "cat /etc/credstore/aspen.cluster-secret", nobody + "aspen token")
 
 
