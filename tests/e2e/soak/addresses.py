@@ -19,6 +19,8 @@ DIALING_FOUND_MAX_S = 30
 FOUND_MAX_S = 90
 # A dial to a living member with more addresses than this may stall the dialing node for seconds.
 HARMLESS_DIAL_MAX_COUNT = 100
+# A node should not use a temporary address, so there is no event to await. One that does use it takes about this long.
+TEMPORARY_LIFETIME_S = 0.5
 
 
 def await_learned(address: str, observers: list[Member]) -> None:
@@ -75,17 +77,22 @@ def two_of_five(options: Namespace) -> None:
 
 
 def temporary_ipv6(options: Namespace) -> None:
-    """A member with a static address dials from many temporary IPv6 addresses, and dies."""
+    """A member with a static address has many temporary IPv6 addresses, and dies."""
     with Cluster(network=IPV6) as cluster:
         *others, member = cluster.members
         others[0].lead()
-        with phase(f"{member.name} has {options.addresses} temporary addresses in turn, and all others use each"):
+        with phase(f"{member.name} has {options.addresses} temporary addresses in turn"):
             member.machine.use_temporary_addresses()
+            temporary = set()
             for _ in range(options.addresses):
-                await_learned(member.machine.renew_temporary_address(), others)
-            await_write(cluster, member)
-        with phase(f"the others serve without {member.name}"):
+                temporary.add(member.machine.renew_temporary_address())
+                time.sleep(TEMPORARY_LIFETIME_S)
+                await_write(cluster, member)
+        with phase(f"the others serve without {member.name}, and know only its static address"):
             serve_without(cluster, [member], options.down_s)
+            await_learned(member.machine.address, others)
+            for other in others:
+                assert temporary.isdisjoint(other.peer_addresses()), f"{other.name} has used a temporary address"
 
 
 def returns(options: Namespace) -> None:

@@ -13,13 +13,15 @@ from typing import Self
 
 from host import PATIENCE_S, Program, wait_for
 from lan import IPV4, PEER_PORT, Lan, Machine, assert_default_buffers, in_url
-from stores import DISK_RESERVE_BYTES, threads_flag
+from preload import Preload
 
 CLIENT_PORT = 4600
 # It is longer than the node's own timeout for a read or a write.
 REQUEST_TIMEOUT_S = 20
 POLL_S = 0.2
-PRELOAD = f"env LD_PRELOAD={Path.home()}/preload.so"
+# On a disk of this size, the log has small segments, and soon reaches its final size. The disk is in memory, so that
+# other programs cannot delay its syncs.
+DISK_MIB = 64
 # With this event, iroh logs each address of a peer that it adds to those that it remembers.
 LOG_FILTER = "info,iroh::_events::path::open=debug"
 OPENED_PATH = re.compile(rf"network_path=Ip\((?:\S+->)?\[?([0-9a-f.:]+?)\]?:{PEER_PORT}\)")
@@ -32,7 +34,7 @@ tls_cert = "node.pem"
 tls_key = "node-key.pem"
 auth_enabled = true
 log_filter = "{LOG_FILTER}"
-storage_options.disk_reserve_bytes = {DISK_RESERVE_BYTES}
+storage_options.disk_reserve_bytes = 8388608
 """
 
 
@@ -75,12 +77,16 @@ class Member:
         self.machine = machine
         self.host = machine.host
         self.name = f"member{machine.number}"
-        self.data = Path(self.name)
+        self.data = Path(self.name, "data")
+        self.data.parent.mkdir()
+        self.host.run(f"mount --types tmpfs --options size={DISK_MIB}m,mode=700 tmpfs {self.data.parent}")
+        self.preload = Preload(self.name)
+        self.threads_count = 4 if machine.number % 2 else 1
         self.program: Program | None = None
 
-    def start(self) -> None:
-        flags = f"--config aspen.toml --data-dir {self.data} {threads_flag(self.machine.number)}"
-        self.program = self.host.start(self.name, f"{PRELOAD} aspen-node {flags}")
+    def start(self, environment: str = "") -> None:
+        flags = f"--config aspen.toml --data-dir {self.data} --threads {self.threads_count}"
+        self.program = self.host.start(self.name, f"{self.preload.env} {environment} aspen-node {flags}")
         self._log_offset = 0
         self._peer_addresses: set[str] = set()
 
@@ -112,7 +118,7 @@ class Member:
 
     def aspen(self, command: str) -> str:
         flags = f"--addr https://127.0.0.1:{CLIENT_PORT} --ca-cert ca.pem --token-file token --timeout 60"
-        return self.host.run(f"aspen {flags} {command}")
+        return self.host.run(f"{self.preload.env} HOME={Path.cwd()} aspen {flags} {command}")
 
     def node_id(self) -> int:
         return eventually(f"the ID of {self.name}", lambda: self.call("/health")["node_id"])

@@ -11,6 +11,8 @@ from host import Host, wait_for
 
 IPV4 = ipaddress.ip_network("10.7.0.0/16")
 IPV6 = ipaddress.ip_network("2001:db8::/64")
+# Clients may connect from any of these.
+CLIENT_ADDRESSES = ipaddress.ip_network("10.128.0.0/9")
 # The kernel doubles the size to which preload.c limits a socket's buffers.
 BUFFER_BYTES = 2 * 212_992
 PEER_PORT = 4601
@@ -28,6 +30,13 @@ def in_url(address: str) -> str:
 
 def batch(host: Host, commands: list[str]) -> None:
     host.run("ip -batch -", "\n".join(commands))
+
+
+def block_udp(host: Host, machines: list["Machine"]) -> None:
+    """From now on, the host drops the UDP packets of exactly these machines."""
+    rules = "".join(f"ether saddr {machine.mac} meta l4proto udp drop;" for machine in machines)
+    chain = f"chain input {{ type filter hook input priority filter; {rules} }}"
+    host.run("nft --file -", f"flush ruleset; table inet blocked {{ {chain}; }}")
 
 
 def assert_default_buffers(host: Host) -> None:
@@ -49,6 +58,7 @@ class Lan:
         self.machines: list[Machine] = []
         self.host.run("ip link add lan address 02:00:00:00:01:00 up type bridge mcast_snooping 0")
         self.host.run(f"ip address add {self.with_prefix(network[1])} dev lan")
+        self.host.run(f"ip route replace local {CLIENT_ADDRESSES} dev lo")
 
     def with_prefix(self, address) -> str:
         return f"{address}/{self.network.prefixlen}" + (" nodad" if self.network == IPV6 else "")
@@ -63,14 +73,8 @@ class Lan:
         for machine in self.machines:
             machine.host.run("ip neighbour flush dev eth0 nud all")
 
-    def block_udp(self, machines: list["Machine"]) -> None:
-        """From now on, the clients' host drops the UDP packets of exactly these machines."""
-        rules = "".join(f"ether saddr {machine.mac} meta l4proto udp drop;" for machine in machines)
-        chain = f"chain input {{ type filter hook input priority filter; {rules} }}"
-        self.host.run("nft --file -", f"flush ruleset; table inet clients {{ {chain}; }}")
-
     def remove(self) -> None:
-        self.block_udp([])
+        block_udp(self.host, [])
         for machine in self.machines:
             self.host.run(f"ip link delete port{machine.number}")
             os.kill(machine.host.pid, signal.SIGKILL)

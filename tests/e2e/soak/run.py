@@ -1,24 +1,28 @@
 """Lets clusters age, and checks that they then behave like new ones."""
 
 import argparse
+import doctest
 import os
 import shutil
-import subprocess
 from pathlib import Path
 
+import growth
 from addresses import cannot_dial, moved, returns, temporary_ipv6, two_of_five
+from clock_jump import clock_jump
+from preload import build_preload
 from scenario import run
 from tunnel import connect
+from years import years
 
 SCENARIOS = {
     scenario.__name__.replace("_", "-"): scenario
-    for scenario in (moved, temporary_ipv6, two_of_five, connect, returns, cannot_dial)
+    for scenario in (years, moved, temporary_ipv6, two_of_five, connect, returns, cannot_dial, clock_jump)
 }
 
 
 def play(options: argparse.Namespace) -> None:
-    source = Path(__file__).with_name("preload.c")
-    subprocess.run(["cc", "-O1", "-Wall", "-shared", "-fPIC", "-o", "preload.so", source], check=True)
+    assert not doctest.testmod(growth).failed, "the rule that finds growth is wrong"
+    build_preload()
     for name in dict.fromkeys(options.scenarios or SCENARIOS):
         print(f"{name}: {SCENARIOS[name].__doc__}")
         (Path.home() / name).mkdir()
@@ -39,6 +43,7 @@ def parse() -> argparse.Namespace:
     )
     add = parser.add_argument
     add("scenarios", nargs="*", metavar="SCENARIO", help="without any, all of them run")
+    add("--years", type=int, default=growth.YEARS_MIN_COUNT, metavar="N", help="how many pass (%(default)s)")
     add("--addresses", type=int, default=40, metavar="N", help="how many a member has had (%(default)s; up to 1000)")
     add("--down-s", type=int, default=20, metavar="S", help="how long a member stays switched off (%(default)s)")
     add("--logs", type=lambda text: Path(text).resolve(), metavar="DIR", help="a directory to copy all logs to")
@@ -47,6 +52,8 @@ def parse() -> argparse.Namespace:
         parser.error(f"no scenario is called {name}. Choose from: {', '.join(SCENARIOS)}")
     if not 1 <= options.addresses <= 1000:
         parser.error("--addresses must be from 1 to 1000")
+    if options.years < 1:
+        parser.error("--years must be 1 or more")
     return options
 
 

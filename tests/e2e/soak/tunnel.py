@@ -8,9 +8,10 @@ from contextlib import closing
 from http.client import HTTPConnection
 from pathlib import Path
 
-from cluster import PRELOAD, REQUEST_TIMEOUT_S, Cluster, Member
+from cluster import REQUEST_TIMEOUT_S, Cluster, Member
 from host import wait_for
-from lan import assert_default_buffers, batch
+from lan import assert_default_buffers, batch, block_udp
+from preload import Preload
 from scenario import phase
 from writes import FAILOVER_MAX_S, await_write, verify_writes, writing
 
@@ -30,7 +31,7 @@ class Tunnel:
         self.members = {member.node_id(): member for member in cluster.members}
         Path("ticket").write_text(cluster.members[0].aspen("client add laptop --role root"))
         command = f"aspen --json --timeout 60 connect --ticket-file ticket --listen 127.0.0.1:{PORT}"
-        self.program = self.host.start("connect", f"{PRELOAD} HOME={Path.cwd()} {command}")
+        self.program = self.host.start("connect", f"{Preload('connect').env} HOME={Path.cwd()} {command}")
         wait_for("the tunnel to connect", self.member)
         assert_default_buffers(self.host)
 
@@ -46,7 +47,7 @@ class Tunnel:
         return self.members[json.loads(lines[-1])["node_id"]] if lines else None
 
     def switch_to(self, member: Member) -> None:
-        self.cluster.lan.block_udp([other.machine for other in self.cluster.without(member)])
+        block_udp(self.host, [other.machine for other in self.cluster.without(member)])
         wait_for(f"the tunnel to use {member.name}", lambda: self.member() is member, FAILOVER_MAX_S)
         await_write(self.cluster, self)
 
@@ -85,7 +86,7 @@ def connect(options: Namespace) -> None:
                 member.switch_off()
                 tunnel.switch_to(second)
                 tunnel.switch_to(third)
-                cluster.lan.block_udp(cluster.lan.machines)
+                block_udp(tunnel.host, cluster.lan.machines)
                 time.sleep(OUTAGE_S)
                 tunnel.switch_to(second)
             writes.assert_no_full_buffer()

@@ -7,12 +7,14 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from functools import partial
 
-from cluster import FAILURES, Cluster, Member, b64, eventually, request
+from cluster import Cluster, Member, b64, eventually, request
 from lan import BUFFER_BYTES, send_queue_bytes
 from scenario import note
 
 KEPT = {"key": b64("kept/"), "range_end": b64("kept0")}
 PAUSE_S = 0.25
+# On a busy machine an election can interrupt any write. A write that reaches the node's timeout of 5 s is not retried.
+RETRY_S = 4
 # An election takes under two seconds, but much longer on a busy machine.
 FAILOVER_MAX_S = 30
 
@@ -27,8 +29,8 @@ def write(cluster: Cluster, target) -> bool:
     return True
 
 
-def await_write(cluster: Cluster, target) -> None:
-    eventually(f"a write through {target.name}", lambda: write(cluster, target), FAILOVER_MAX_S)
+def await_write(cluster: Cluster, target, timeout_s: float = FAILOVER_MAX_S) -> None:
+    eventually(f"a write through {target.name}", lambda: write(cluster, target), timeout_s)
 
 
 def verify_writes(cluster: Cluster, members: list[Member]) -> None:
@@ -52,9 +54,9 @@ class Writes:
         while not self.stopping.is_set():
             began = time.monotonic()
             try:
-                write(self.cluster, target)
-            except (*FAILURES, AssertionError) as error:
-                self.errors.append(f"{target.name}: {error}")
+                await_write(self.cluster, target, RETRY_S)
+            except AssertionError as error:
+                self.errors.append(f"{target.name}: {error.__cause__ or error}")
             self.durations_s.append(time.monotonic() - began)
             self.stopping.wait(PAUSE_S)
 
