@@ -25,7 +25,7 @@ declare -A STEPS_OF=(
   [short]='format lint-scripts imports messages runner suites-are-run shared-build nextest build clippy short-tests'
   [processes]='next-version without-hiqlite long-tests'
   # The longest come first, except for SUITE_THAT_RUNS_ALONE.
-  [suites]='soak hosts kubernetes etcd-clients locks openapi console s3 smoke sites monitoring nat nix documents deploy memory'
+  [suites]='soak hosts kubernetes etcd-clients locks openapi console tls-clients s3 smoke sites monitoring nat nix documents deploy memory'
   [hiqlite]='hiqlite-build hiqlite-clippy hiqlite-tests hiqlite-smoke'
   [simulation]='simulation-clippy simulation-test simulate simulate-planted'
   [static]='deny fuzz-lock default-build rustdoc doctests netdev-clippy benchmarks-clippy api'

@@ -419,7 +419,7 @@ impl CliError {
                 return ErrorBody::new(
                     "bad_input",
                     self.to_string(),
-                    &error.action("--cluster-secret-file FILE"),
+                    &error.action("another copy of the cluster secret with --cluster-secret-file"),
                 );
             }
             Self::WithoutLocalFile { problem, source } => {

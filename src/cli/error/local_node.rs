@@ -33,7 +33,8 @@ impl LocalNodeError {
             Self::Settings { .. } => "correct that file or its permissions",
             Self::InvalidSecret { .. } => "copy the secret from a member",
             Self::Certificate { .. } | Self::Path { .. } => "use sudo and absolute paths in the settings",
-            _ => "use sudo on a member",
+            Self::SecretFile(_) | Self::Token(_) => "check that file, use sudo if only root may read it",
+            Self::NoSecret | Self::NoToken => "use sudo on a member",
         };
         format!("{remedy}, or pass {flags}")
     }

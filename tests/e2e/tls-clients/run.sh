@@ -1,0 +1,29 @@
+#!/usr/bin/env bash
+# Has etcdctl, curl, Python, Node.js, Java and Chromium write to three members with auto_tls. All of them use the ca.pem
+# and the token of one `aspen client add`: after ten years by the clock, and through a change of the cluster secret.
+#
+#   tests/e2e/tls-clients/run.sh
+#
+# Needs root or user namespaces; on Debian, as root, it installs what is missing.
+# ASPEN_BINARIES is a directory with aspen-node and aspen, linked dynamically for libfaketime; without it they are built
+# with the profile dev.
+# Exit code: 0 passed, 1 failed, 2 wrong arguments, 77 the test cannot run here.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
+
+source scripts/lib/isolated.sh
+
+if [[ ! $* =~ ^(|--check|--prepare)$ ]]; then
+  echo "usage: tests/e2e/tls-clients/run.sh [--check | --prepare]" >&2
+  exit 2
+fi
+apt_config="$(mktemp)"
+trap 'rm -f "$apt_config"' EXIT
+# Chromium recommends much of a desktop.
+echo 'APT::Install-Recommends "false";' >"$apt_config"
+APT_CONFIG="${APT_CONFIG:-$apt_config}" require install_missing python3:python3 ip:iproute2 unshare:util-linux \
+  faketime:faketime etcdctl:etcd-client curl:curl node:nodejs javac:default-jdk-headless certutil:libnss3-tools \
+  chromium:chromium chromedriver:chromium-driver /usr/lib/python3/dist-packages/selenium:python3-selenium
+require isolated true
+exit_if_setup_only "$@"
+run_scenario tests/e2e/tls-clients/run.py
