@@ -142,7 +142,11 @@ impl Tls {
     }
 
     /// Polls the TLS files forever, and starts using them when they change. Logs each problem with the files once.
+    /// Returns at once if there are no files.
     pub(crate) async fn follow_files(&self) {
+        if matches!(self.0.source, TlsSource { own: OwnCertificate::Issued(_), client_authorities: None }) {
+            return;
+        }
         let mut seen = None;
         let mut logged = None;
         loop {
