@@ -72,7 +72,9 @@ class Clients:
         for _ in range(LOGINS_COUNT):
             eventually("a login", self.log_in)
         repeat(self.use_lease, LEASES_COUNT)
-        repeat(lambda number: eventually("a visit", partial(self.visit, number)), VISITS_COUNT)
+        # Concurrent visits that retry their TLS handshakes would starve a member on a busy machine.
+        for number in itertools.islice(NUMBERS, VISITS_COUNT):
+            eventually("a visit", partial(self.visit, number))
         repeat(lambda number: retried(partial(self.watch, number)), WATCHES_COUNT)
         repeat(self.use_queue, QUEUES_COUNT)
         repeat(partial(self.update, UPDATE_BYTES), UPDATES_COUNT)

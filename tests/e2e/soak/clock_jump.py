@@ -93,5 +93,5 @@ def clock_jump(_: Namespace) -> None:
     with Cluster() as cluster:
         for member, threads_count in zip(cluster.members, THREADS_COUNTS, strict=False):
             member.threads_count = threads_count
-            with phase(f"a member with threads = {threads_count} hangs, stops its keep-alives, and serves after a restart"):
+            with phase(f"with threads = {threads_count}, a hung member stops its keep-alives, and a restart cures it"):
                 hang_and_restart(cluster, member)

@@ -39,6 +39,10 @@ def process_count(member: Member, directory: str) -> int:
     return len(list(Path(f"/proc/{member.program.pid}/{directory}").iterdir()))
 
 
+def anonymous_mib(member: Member) -> float:
+    return int(re.search(r"RssAnon:\s*(\d+)", Path(f"/proc/{member.program.pid}/status").read_text())[1]) / KIB
+
+
 def series_count(member: Member) -> int:
     lines = eventually("the metrics", lambda: member.text("/metrics")).splitlines()
     return len({BOUNDED_LABELS.sub("", line.rpartition(" ")[0]) for line in lines if not line.startswith("#")})
@@ -59,6 +63,8 @@ TRAFFIC = Measure("idle B/s", 300)
 SERIES = Measure("metrics", 3)
 SAMPLED: dict[Measure, Callable[[Member], float]] = {
     Measure("heap KiB", 200): lambda member: member.preload.heap_bytes() / KIB,
+    # This includes the free memory that the allocator keeps.
+    Measure("anonymous MiB", 8): anonymous_mib,
     Measure("descriptors", 0): lambda member: process_count(member, "fd"),
     Measure("threads", 1): lambda member: process_count(member, "task"),
     Measure("log KiB", 1024): lambda member: disk_kib(member.data.glob("raft-log/*")),
