@@ -28,6 +28,8 @@ from writers import writing
 
 EARLIER_RECIPE = str(Path(__file__).with_name("recipe-0.1.6.md"))
 EARLIER_BINARIES = os.environ.get("ASPEN_EARLIER_BINARIES")
+# The hosts keep this release's units, whose default the earlier `aspen` does not know.
+EARLIER_BACKUP_UNIT = "[Service]\nEnvironment=BACKUP_KEEP=7\n"
 OWN_CA = "Your own CA or ACME"
 
 
@@ -52,6 +54,7 @@ class EarlierCluster(SecuredCluster):
             for member in self.members:
                 if EARLIER_BINARIES:
                     install_binaries(member, Path(EARLIER_BINARIES))
+                    write(member, "/etc/systemd/system/aspen-backup.service.d/earlier.conf", EARLIER_BACKUP_UNIT)
                 self.at_desk(f"scp -r {member.name} root@{member.name}:")
                 run_in(member, f"/root/{member.name}", install + fill_in(start, "host=berlin", f"host={member.name}"))
             for member in self.members:
