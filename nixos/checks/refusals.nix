@@ -124,6 +124,10 @@ let
       };
     }
   );
+  autoTls = {
+    tls.auto = true;
+    clusterSecretFile = "/run/secrets/cluster";
+  };
   chainsWithAuth = {
     settings.auth_enabled = true;
     users.root = { };
@@ -211,7 +215,7 @@ let
       };
       says = ''
         services.aspen.settings.http_addr = "192.0.2.1:4600" can be reached from other machines, and
-        services.aspen.httpTokenFile is not set: everyone there could read and write. Set httpTokenFile, or
+        services.aspen.httpTokenFile is not set: everyone there could read and write. Set tls.auto or httpTokenFile, or
         http_addr to a loopback address.
       '';
     };
@@ -223,7 +227,7 @@ let
       };
       says = ''
         services.aspen.settings.extra_http_addrs has 192.0.2.1:4600, where everyone on the network could
-        read and write. Set services.aspen.httpTokenFile, or use loopback addresses.
+        read and write. Set services.aspen.tls.auto or httpTokenFile, or use loopback addresses.
       '';
     };
     "a key among the settings" = {
@@ -242,6 +246,28 @@ let
       says = ''
         services.aspen.clients.ci has the key of a node or of another client. Make one for it with `aspen-node
         keygen`.
+      '';
+    };
+    "automatic TLS without a secret" = {
+      given.tls.auto = true;
+      says = ''
+        services.aspen.tls.auto derives the certificates from the cluster secret. Set services.aspen.clusterSecretFile
+        to a file with the same secret on all nodes.
+      '';
+    };
+    "automatic TLS with a certificate" = {
+      given = withTls autoTls;
+      says = ''
+        services.aspen.tls.auto is set together with tls.certFile or tls.keyFile. Remove those two, or turn tls.auto
+        off to keep your own certificate.
+      '';
+    };
+    "automatic TLS among the settings" = {
+      given = byName // {
+        settings.auto_tls = true;
+      };
+      says = ''
+        services.aspen.settings has auto_tls. Use services.aspen.tls, which also lets the node read the files.
       '';
     };
     "a certificate without its key" = {
@@ -587,6 +613,27 @@ let
         httpTokenFile = null;
         tls.clientCaFile = "/run/tls/ca.pem";
       })) [ ];
+      "test: automatic TLS with declared keys and without a token" = expect (sentences (
+        removeAttrs good [ "httpTokenFile" ] // autoTls
+      )) [ ];
+      "test: backups keep the unit's retention unless it is set" =
+        expect
+          (map
+            (
+              backup: (evaluate { inherit backup; }).systemd.services.aspen-backup.environment.BACKUP_KEEP or null
+            )
+            [
+              { enable = true; }
+              {
+                enable = true;
+                keep = 7;
+              }
+            ]
+          )
+          [
+            null
+            "7"
+          ];
       "test: a client's settings" = expect (evaluate withClient).services.aspen.settings.client_keys [
         {
           name = "ci";
@@ -625,6 +672,7 @@ let
             backup.url = "https://berlin.example.com:4600";
             backup.clientCertFile = "/run/secrets/backup.pem";
           })
+          autoTls
           { backup.follow = false; }
         ]
       ) [ ];

@@ -6,13 +6,16 @@
 set -euo pipefail
 WORK="$(mktemp -d)"
 trap '[[ -z ${MAINPID:-} ]] || { kill "$MAINPID" && wait; }; rm -rf "$WORK"' EXIT
-sed "s#/run/aspen#$WORK/run#; s#/etc/aspen#$WORK#" "$(dirname "$0")/../module/switch.sh" >"$WORK/switch.sh"
+sed "s#/run/aspen#$WORK/run#; s#/etc/aspen#$WORK#; s#/var/lib#$WORK#; s#/run/credentials#$WORK#" \
+  "$(dirname "$0")/../module/switch.sh" >"$WORK/switch.sh"
 cd "$WORK"
 umask 077
 mkdir bin credentials run
 
 export WORK MAINPID PATH="$WORK/bin:$PATH" CREDENTIALS_DIRECTORY="$WORK/credentials" SECRETS="$WORK/secrets"
 export START_DIGEST=first RELOAD_DIGEST=first MAY_RESTART=true CHECKS_RELOAD=true
+export PUBLISHES_CA=false BACKUP_CREDENTIALS="$WORK/backup-credentials"
+: >backup-credentials
 if (($1 < 260)); then
   # A sandboxed ExecReload= gets no credentials.
   export START_CREDENTIALS=. RELOAD_ENVIRONMENT=--unset=CREDENTIALS_DIRECTORY
@@ -76,3 +79,23 @@ expect "a rollback" "ok reload" switch
 echo another-token-that-everyone-can-read-too >credentials/http-token
 if (($1 < 260)); then action=restart; else action=reload; fi
 expect "a switch to another token" "ok $action" switch
+step start
+
+mkdir aspen-backup-follow.service
+echo "s3-credentials:$WORK/s3" >backup-credentials
+echo first | tee s3 >aspen-backup-follow.service/s3-credentials
+expect "a switch with continuous backups" ok switch
+echo second >s3
+expect "a switch to another credential of theirs" "ok try-restart" switch
+: >backup-credentials
+
+PUBLISHES_CA=true
+for count in 1 2; do
+  head -c 32 /dev/urandom | base64 >>credentials/cluster-secret
+  step update-clients
+  expect "a CA for each of $count secrets" ok test "$(grep --count BEGIN aspen-ca/ca.pem)" = "$count"
+done
+expect "everyone can read the CA" ok test "$(stat --format=%a aspen-ca aspen-ca/ca.pem | xargs)" = "755 644"
+echo short >credentials/cluster-secret
+expect "an invalid secret" failed step update-clients
+expect "the CAs stay after an invalid secret" ok test "$(grep --count BEGIN aspen-ca/ca.pem)" = 2

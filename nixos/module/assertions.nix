@@ -13,6 +13,8 @@ let
     values: lib.unique (lib.filter (value: lib.count (other: other == value) values > 1) values);
   named = attribute: twice (map (peer: toString peer.${attribute}) peers);
 
+  asksForCredentials = cfg.tls.auto || cfg.httpTokenFile != null || cfg.tls.clientCaFile != null;
+
   secretSettings =
     lib.intersectLists (lib.attrNames cfg.settings) [
       "secret_key_file"
@@ -45,7 +47,7 @@ in
     '';
   }
   {
-    assertion = (cfg.initialCluster != [ ]) == (cfg.clusterSecretFile != null);
+    assertion = cfg.tls.auto || (cfg.initialCluster != [ ]) == (cfg.clusterSecretFile != null);
     message = ''
       services.aspen.initialCluster and clusterSecretFile are needed together: set both, with the same values
       on all nodes.
@@ -68,18 +70,18 @@ in
     '';
   }
   {
-    assertion = !listensBeyondLoopback || cfg.httpTokenFile != null || cfg.tls.clientCaFile != null;
+    assertion = !listensBeyondLoopback || asksForCredentials;
     message = ''
       services.aspen.settings.http_addr = "${cfg.settings.http_addr}" can be reached from other machines, and
-      services.aspen.httpTokenFile is not set: everyone there could read and write. Set httpTokenFile, or
+      services.aspen.httpTokenFile is not set: everyone there could read and write. Set tls.auto or httpTokenFile, or
       http_addr to a loopback address.
     '';
   }
   {
-    assertion = extraBeyondLoopback == [ ] || cfg.httpTokenFile != null || cfg.tls.clientCaFile != null;
+    assertion = extraBeyondLoopback == [ ] || asksForCredentials;
     message = ''
       services.aspen.settings.extra_http_addrs has ${toString extraBeyondLoopback}, where everyone on the network could
-      read and write. Set services.aspen.httpTokenFile, or use loopback addresses.
+      read and write. Set services.aspen.tls.auto or httpTokenFile, or use loopback addresses.
     '';
   }
   {

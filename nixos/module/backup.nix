@@ -24,11 +24,10 @@ let
       inherit example description;
     };
 
+  hasToken = cfg.tls.auto || cfg.httpTokenFile != null;
   # A certificate alone makes no administrator. The token does, as do a user's roles, and being root on loopback.
   mayBackUp =
-    cfg.httpTokenFile != null
-    || cfg.settings.auth_enabled == true
-    || address.isLoopback cfg.settings.http_addr;
+    hasToken || cfg.settings.auth_enabled == true || address.isLoopback cfg.settings.http_addr;
 
   # systemd takes a single percent sign for the beginning of a specifier.
   escape = lib.replaceStrings [ "%" ] [ "%%" ];
@@ -39,10 +38,13 @@ let
   # Otherwise the default of the package's unit applies, which may also keep backups by their age.
   isKeepSet = options.services.aspen.backup.keep.highestPrio < (lib.mkOptionDefault null).priority;
 
+  # With tls.auto, `aspen` finds the node in the settings, and derives the CA and the token from the secret.
+  ownUrl = if cfg.tls.auto then null else address.ownUrl cfg.settings.http_addr;
+
   service = {
     path = [ cfg.package ];
     environment = {
-      ASPEN_ADDR = lib.defaultTo (address.ownUrl cfg.settings.http_addr) cfg.backup.url;
+      ASPEN_ADDR = lib.defaultTo ownUrl cfg.backup.url;
       BACKUP_DIRECTORY = directory;
       BACKUP_KEEP = lib.mkIf isKeepSet (toString cfg.backup.keep);
       BACKUP_RECIPIENTS = lib.mkIf (recipients != [ ]) (lib.concatStringsSep "," recipients);
@@ -55,6 +57,7 @@ let
     serviceConfig = {
       LoadCredential =
         credential "http-token" cfg.httpTokenFile
+        ++ lib.optionals cfg.tls.auto (credential "cluster-secret" cfg.clusterSecretFile)
         ++ credential "ca-cert" cfg.backup.caFile
         ++ credential "client-cert" cfg.backup.clientCertFile
         ++ credential "client-key" cfg.backup.clientKeyFile
@@ -194,8 +197,7 @@ in
       }
       {
         assertion =
-          follow && cfg.settings.auth_enabled == true
-          -> cfg.httpTokenFile != null || cfg.backup.clientCertFile != null;
+          follow && cfg.settings.auth_enabled == true -> hasToken || cfg.backup.clientCertFile != null;
         message = ''
           services.aspen.backup.follow watches the keys, and with settings.auth_enabled even root needs credentials for
           that. Set services.aspen.httpTokenFile, or set backup.clientCertFile to the certificate of a user with the

@@ -139,8 +139,9 @@ in
       default = null;
       example = "/run/secrets/aspen-cluster-secret";
       description = ''
-        File with the secret that the nodes of {option}`initialCluster` share: 32 or more random ASCII characters.
-        Anyone who has it can become a member. If its content changes outside a switch, reload the node.
+        File with the secret that all nodes share: 32 or more random ASCII characters. Anyone who has it can become a
+        member of {option}`initialCluster`, and with {option}`tls.auto` can administer the cluster. While you change the
+        secret, the file has two lines. If its content changes outside a switch, reload the node.
       '';
     };
 
@@ -170,7 +171,8 @@ in
       example = "/run/secrets/aspen-http-token";
       description = ''
         File with the bearer token that requests to the HTTP API must carry. Needed if
-        `settings.http_addr` is not a loopback address, unless {option}`tls.clientCaFile` is set.
+        `settings.http_addr` is not a loopback address, unless {option}`tls.auto` or {option}`tls.clientCaFile` is set.
+        It replaces the token that {option}`tls.auto` derives.
       '';
     };
 
@@ -295,7 +297,8 @@ in
         options = {
           http_addr = mkOption {
             type = address.type;
-            default = "127.0.0.1:4600";
+            default = if cfg.tls.auto then "0.0.0.0:4600" else "127.0.0.1:4600";
+            defaultText = lib.literalMD "`0.0.0.0:4600` with {option}`tls.auto`, else `127.0.0.1:4600`";
             example = "192.0.2.1:4600";
             description = "IP address and port of the HTTP API.";
           };
@@ -306,7 +309,7 @@ in
           advertise_client_urls = setting (types.listOf clientUrl) [ "https://berlin.example.com:4600" ] ''
             URLs that etcd's member list shows for this node. Set them if its certificate is for a name, or if clients
             reach it through NAT. Without them the list shows `http_addr`, with an address of this machine in place of a
-            wildcard.
+            wildcard. With {option}`tls.auto`, the node's entry in the list of members replaces the wildcard.
           '';
           allowed_hosts = setting (types.listOf types.nonEmptyStr) [ "aspen.internal" ] ''
             Host names that a node without a token accepts, in addition to `localhost`, IP addresses and the advertised

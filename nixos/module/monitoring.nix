@@ -22,7 +22,7 @@ let
 
   targetAt = listensAt: lib.removePrefix "http://" (address.ownUrl listensAt);
   # A node with TLS must be addressed by a name in its certificate, which is not known here.
-  ownClientPort = lib.optional (aspen.enable && aspen.tls.certFile == null) (
+  ownClientPort = lib.optional (aspen.enable && !aspen.tls.auto && aspen.tls.certFile == null) (
     targetAt aspen.settings.http_addr
   );
   ownMetricsPort = lib.optional (aspen.enable && aspen.settings.metrics_addr != null) (

@@ -22,6 +22,9 @@ let
   # Before RefreshOnReload=, systemd copies credentials only at a start.
   refreshesSecrets = lib.versionAtLeast config.systemd.package.version "260";
   isInMemory = (service.environment.ASPEN_STORAGE or cfg.settings.storage or null) == "memory";
+  backupCredentials = lib.toList (
+    config.systemd.services.aspen-backup-follow.serviceConfig.LoadCredential or [ ]
+  );
 
   script = lib.getExe (
     pkgs.writeShellApplication {
@@ -30,6 +33,7 @@ let
         cfg.package
         config.systemd.package
         pkgs.coreutils
+        pkgs.diffutils
         pkgs.gnugrep
       ];
       runtimeEnv = {
@@ -39,6 +43,10 @@ let
         MAY_RESTART = lib.boolToString (service.restartIfChanged && !service.reloadIfChanged);
         # --check-config refuses a member in memory, which cannot start twice, and does not see the flags of ExecStart=.
         CHECKS_RELOAD = lib.boolToString (!isInMemory && !(service.serviceConfig ? ExecStart));
+        PUBLISHES_CA = lib.boolToString cfg.tls.auto;
+        BACKUP_CREDENTIALS = "${pkgs.writeText "aspen-backup-credentials" (
+          lib.concatLines backupCredentials
+        )}";
         SECRETS = "${pkgs.writeText "aspen-secret-options" (
           lib.concatMapStrings (secret: ''
             ${secret.credential} ${lib.boolToString secret.isRequired} services.aspen.${secret.option} is ${secret.path}
@@ -62,14 +70,22 @@ let
     X-RestartIfChanged=false
     RuntimeDirectory=aspen
     ExecStartPre=${script} start
+    ExecStartPre=-+${script} update-clients
     ExecReload=
     ExecReload=${script} reload
     ExecStartPost=-+${config.systemd.package}/bin/systemctl reset-failed aspen-switch.service
-    ${forgetRefusal}
+    ${afterReload}
     ${credentials}
   '';
-  # A reload that sees the secrets of the start cannot tell whether a restart is pending.
-  forgetRefusal = lib.optionalString refreshesSecrets "ExecReload=-+${script} forget-refusal";
+  # A reload that sees the secrets of the start cannot tell whether a restart is pending. It fails if a secret has changed.
+  afterReload =
+    if refreshesSecrets then
+      ''
+        ExecReload=+${script} update-clients
+        ExecReload=-+${script} forget-refusal
+      ''
+    else
+      "ExecReload=+${pkgs.runtimeShell} ${../units/aspen-check-credentials.sh} %n";
 
   # The check gets the node's user, sandbox, environment and credentials, with whatever the configuration adds to them.
   units =

@@ -1,11 +1,15 @@
 # shellcheck shell=bash
 # The steps of aspen.service and aspen-switch.service on NixOS. switch.nix explains them, and defines these:
 : "${START_DIGEST:?}" "${RELOAD_DIGEST:?}" "${START_CREDENTIALS:?}" "${MAY_RESTART:?}" "${CHECKS_RELOAD:?}" "${SECRETS:?}"
+: "${PUBLISHES_CA:?}" "${BACKUP_CREDENTIALS:?}"
 
 # The node's runtime directory, which systemd removes when the node ends.
 STARTED=/run/aspen/nixos-started
 LOADED=/run/aspen/nixos-loaded
 RESULT=/run/aspen/reload
+
+# Local programs need this file to reach the other members while this node is down, so it outlasts the node and a reboot.
+CA=/var/lib/aspen-ca/ca.pem
 
 # Before systemd 260, credentials change only at a start, and a sandboxed ExecReload= cannot read them
 # (https://github.com/systemd/systemd/issues/35227).
@@ -59,6 +63,35 @@ reload() {
   if_reload_has_secrets find_secrets && [[ $(<"$RESULT") == applied ]]
 }
 
+publish_ca() {
+  local certificates
+  certificates=$(aspen ca --cluster-secret-file "$CREDENTIALS_DIRECTORY/cluster-secret")
+  if [[ -f $CA && $(<"$CA") == "$certificates" ]]; then return; fi
+  install --directory --mode=755 "${CA%/*}"
+  echo "$certificates" >"$CA.new"
+  chmod 644 "$CA.new"
+  mv "$CA.new" "$CA"
+}
+
+# Continuous backups read their credentials only at their start, so they restart if any of those has changed.
+refresh_backups() {
+  local unit=aspen-backup-follow.service credential file loaded
+  while IFS=: read -r credential file; do
+    loaded=/run/credentials/$unit/$credential
+    if [[ -f $file ]] && ! cmp --quiet "$file" "$loaded"; then
+      # The unit is ordered after the node, whose start or reload may be running this step.
+      systemctl try-restart --no-block "$unit"
+      return
+    fi
+  done <"$BACKUP_CREDENTIALS"
+}
+
+# Brings the programs on this machine up to date with the secrets. It runs as root, outside the sandbox.
+update_clients() {
+  refresh_backups
+  if [[ $PUBLISHES_CA == true ]]; then publish_ca; fi
+}
+
 case $1 in
   start)
     find_secrets
@@ -94,6 +127,11 @@ case $1 in
         exit 1
       fi
     fi
+    # The backups have secrets that the node lacks. And if the CA cannot be written, the node starts, but the switch fails.
+    update_clients
+    ;;
+  update-clients)
+    update_clients
     ;;
   forget-refusal)
     if ! needs_restart && ! needs_reload; then systemctl reset-failed aspen-switch.service; fi

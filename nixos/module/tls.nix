@@ -22,13 +22,26 @@ let
     tls_key = tls.keyFile;
     client_ca = tls.clientCaFile;
   };
-  setDirectly = lib.filter (name: files.${name} == null && cfg.settings.${name} or null != null) (
-    lib.attrNames files
-  );
+  setDirectly =
+    lib.filter (name: files.${name} == null && cfg.settings.${name} or null != null) (
+      lib.attrNames files
+    )
+    ++ lib.optional (!tls.auto && cfg.settings.auto_tls or null == true) "auto_tls";
 in
 {
   options.services.aspen = {
     tls = {
+      auto = lib.mkOption {
+        type = types.bool;
+        default = false;
+        example = true;
+        description = ''
+          Whether the node derives a CA and its token from {option}`clusterSecretFile`, and issues and renews its own
+          certificate. The client port then takes TLS only, and listens on all IPv4 addresses unless you set
+          `settings.http_addr`. Programs on this machine find the CA's certificate in {file}`/var/lib/aspen-ca/ca.pem`,
+          which follows a changed secret. Start them after `aspen.service`.
+        '';
+      };
       certFile = optional types.path "/var/lib/acme/berlin.example.com/fullchain.pem" ''
         PEM file with the node's certificate and any intermediate ones. With it the client port takes TLS only.
         The node sees renewed files within a second.
@@ -49,8 +62,23 @@ in
   config = lib.mkIf cfg.enable {
     assertions = [
       {
+        assertion = tls.auto -> cfg.clusterSecretFile != null;
+        message = ''
+          services.aspen.tls.auto derives the certificates from the cluster secret. Set services.aspen.clusterSecretFile
+          to a file with the same secret on all nodes.
+        '';
+      }
+      {
+        assertion = tls.auto -> tls.certFile == null && tls.keyFile == null;
+        message = ''
+          services.aspen.tls.auto is set together with tls.certFile or tls.keyFile. Remove those two, or turn tls.auto
+          off to keep your own certificate.
+        '';
+      }
+      {
         assertion =
-          lib.any (file: file != null) (lib.attrValues files) -> tls.certFile != null && tls.keyFile != null;
+          !tls.auto && lib.any (file: file != null) (lib.attrValues files)
+          -> tls.certFile != null && tls.keyFile != null;
         message = "services.aspen.tls is incomplete: set both certFile and keyFile.";
       }
       {
@@ -69,16 +97,20 @@ in
       }
     ];
 
-    services.aspen.settings = lib.mapAttrs (_: ifSet) files;
+    services.aspen.settings = lib.mapAttrs (_: ifSet) files // {
+      auto_tls = lib.mkIf tls.auto true;
+    };
 
     systemd.services.aspen =
       let
         # The node does not start without its files. This unit of security.acme makes preliminary ones.
         acmeUnits = lib.mapAttrsToList (name: _: "acme-${name}.service") (
-          lib.filterAttrs (_: cert: cert.directory == dirOf tls.keyFile) (config.security.acme.certs or { })
+          lib.filterAttrs (_: cert: tls.keyFile != null && cert.directory == dirOf tls.keyFile) (
+            config.security.acme.certs or { }
+          )
         );
       in
-      lib.mkIf (tls.keyFile != null) {
+      lib.mkIf (tls.keyFile != null || tls.clientCaFile != null) {
         wants = acmeUnits;
         after = acmeUnits;
         serviceConfig.SupplementaryGroups = lib.optional (tls.group != null) tls.group;
