@@ -60,14 +60,34 @@ let
   systems = {
     berlin = evaluate "berlin" threeSites;
     home = evaluate "home" threeSites;
-    secured = evaluate "paris" ../examples/secured.nix;
+    secured = evaluate "paris" {
+      imports = [
+        ../examples/secured.nix
+        ../examples/patroni.nix
+      ];
+    };
+    ownCa = evaluate "paris" {
+      services.aspen = {
+        tls = {
+          certFile = "/etc/aspen-tls/node.pem";
+          keyFile = "/etc/aspen-tls/node-key.pem";
+          group = "aspen-tls";
+        };
+        backup = {
+          enable = true;
+          url = "https://paris.example.com:4600";
+          caFile = "/etc/aspen-tls/ca.pem";
+        };
+      };
+    };
     named = evaluate "paris" {
-      imports = [ ../examples/patroni.nix ];
-      services.patroni.scope = "main";
       services.aspen = {
         initialCluster = names;
         clusterSecretFile = "/run/secrets/cluster";
         httpTokenFile = "/run/secrets/token";
+        users.app.passwordFile = "/run/secrets/app";
+        roles.app.readWrite = [ "/app/" ];
+        ready.enable = true;
         settings = {
           http_addr = "0.0.0.0:4600";
           advertise_client_urls = [ "http://paris.example.com:4600" ];
@@ -90,6 +110,7 @@ let
     berlin
     home
     named
+    ownCa
     secured
     ;
 
@@ -103,13 +124,18 @@ let
   recipeSettings = lib.pipe ../../docs/operating/secured-cluster.md [
     builtins.readFile
     (lib.splitString "aspen.toml <<END\n")
-    lib.last
+    (parts: lib.elemAt parts 1)
     (lib.splitString "END\n")
     lib.head
-    (lib.replaceStrings [ "$host" ] [ "paris" ])
     fromTOML
   ];
-  withRecipeSettings = lib.recursiveUpdate (settings secured) recipeSettings;
+  # The example has other host names, and opens no port without TLS.
+  withRecipeSettings =
+    settings secured
+    // removeAttrs recipeSettings [
+      "initial_cluster"
+      "metrics_addr"
+    ];
 
   settings = system: system.services.aspen.settings;
   file = system: system.environment.etc."aspen/aspen.toml".source;
@@ -176,18 +202,22 @@ let
 
     "test: the secured cluster has no warnings" = expect secured.warnings [ ];
     "test: its ports" = expect secured.networking.firewall.allowedTCPPorts [
-      2381
       4600
     ];
     "test: it has the settings of the recipe" = expect withRecipeSettings (settings secured);
-    "test: its node's unit" = expectLines secured "aspen.service" [
-      "MemoryMax=512M"
+    "test: its first switch does not wait for other machines" =
+      expect secured.services.aspen.ready.enable false;
+    "test: its backup's unit" = expectLines secured "aspen-backup.service" [
+      "LoadCredential=cluster-secret:/etc/aspen-cluster-secret"
+    ];
+    "test: the template has its settings" = expect (settings rome) (settings secured);
+
+    "test: the node's unit with your own CA" = expectLines ownCa "aspen.service" [
       "SupplementaryGroups=aspen-tls"
     ];
-    "test: its backup's unit" = expectLines secured "aspen-backup.service" [
-      ''Environment="ASPEN_ADDR=https://127.0.0.1:4600"''
+    "test: the backup's unit with your own CA" = expectLines ownCa "aspen-backup.service" [
+      ''Environment="ASPEN_ADDR=https://paris.example.com:4600"''
       "LoadCredential=ca-cert:/etc/aspen-tls/ca.pem"
-      "LoadCredential=http-token:/etc/credstore/aspen.http-token"
     ];
   };
 in
@@ -199,7 +229,7 @@ runCommand "aspen-configurations" { } ''
   for unit in aspen.service.d/10-switch.conf aspen-switch.service; do
     grep -Fx LoadCredential=cluster-secret:/run/secrets/cluster $units/$unit
     grep -Fx LoadCredential=http-token:/run/secrets/token $units/$unit
-    grep -Fx LoadCredential=aspen.password.patroni:${named.services.patroni.environmentFiles.PATRONI_ETCD3_PASSWORD} $units/$unit
+    grep -Fx LoadCredential=aspen.password.app:/run/secrets/app $units/$unit
   done
   for unit in aspen.service aspen-switch.service; do
     grep -Fx ImportCredential=aspen.join-ticket:join-ticket $units/$unit
@@ -213,7 +243,7 @@ runCommand "aspen-configurations" { } ''
   has named 'initial_cluster=["berlin.example.com","paris.example.com","rome.example.com:4611"'
   has named 'leader_priority=2'
   has named 'rollback_window_s="7d"'
-  has named 'read_write=["/service/main/"'
+  has named 'read_write=["/app/"'
   has berlin 'serve_relay="[::]:4602"'
   has home 'iroh_relay="http://192.0.2.1:4602"'
 ''

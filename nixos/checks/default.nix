@@ -36,7 +36,7 @@ let
   # scenario, as .#aspen-node.tests.NAME.
   scenarios = [
     "cluster"
-    "names"
+    "secured"
     "partition"
     "crash"
   ];

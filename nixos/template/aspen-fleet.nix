@@ -10,6 +10,8 @@
     ];
     # Generate it once, and copy it to each machine: (umask 077; head -c 32 /dev/urandom | base64 >aspen-cluster-secret)
     clusterSecretFile = "/etc/aspen-cluster-secret";
+    tls.auto = true;
+    backup.enable = true;
 
     # Once the cluster runs, these stop a deployment at the first broken machine, and prevent a new, empty cluster.
     # ready.enable = true;

@@ -73,6 +73,13 @@ def switch_without_restart(machine: Any, specialisation: str = "") -> None:
     assert unit_property(machine, "aspen", "MainPID") == pid, f"the switch restarted the node of {machine.name}"
 
 
+def check_continuous_backups(machine: Any) -> None:
+    """Checks that a new write reaches the machine's chain of backups."""
+    revision = machine.succeed(f"aspen --timeout {PATIENCE} put backed up").split()[-1]
+    listed = "aspen --json backup --list /var/lib/aspen-backup/ | grep -oE 'to_revision.: *[0-9]+' | cut -d : -f 2"
+    wait(machine, f"test $({listed} | sort -n | tail -n 1) -ge {revision}")
+
+
 def check_kubernetes_store(machine: Any, existing_key: str) -> None:
     """Checks what both examples for Kubernetes promise."""
     with subtest("the user nobody is refused"):
@@ -98,10 +105,10 @@ touch /tmp/load-ended
 """
 
 
-def start_load(machine: Any, name: str) -> None:
-    """Writes load/NAME/1, load/NAME/2 and so on through the machine's own node."""
+def start_load(machine: Any, name: str, variables: str = "") -> None:
+    """Writes load/NAME/1, load/NAME/2 and so on, through the machine's own node unless the variables name another."""
     machine.succeed("rm -f /tmp/load-*")
-    machine.succeed(f"sh -c '{LOAD}' load {name} </dev/null >/dev/null 2>/tmp/load-errors &")
+    machine.succeed(f"{variables} sh -c '{LOAD}' load {name} </dev/null >/dev/null 2>/tmp/load-errors &")
     wait(machine, "test -s /tmp/load-written")
 
 

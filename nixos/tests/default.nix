@@ -68,6 +68,29 @@ let
     environment.etc."aspen-cluster-secret".text = "for-tests-alone-as-everyone-can-read-it";
   };
 
+  # A scenario may replace the secret, so it is a file that the activation does not write.
+  secret.systemd.tmpfiles.rules = [
+    "f /etc/aspen-cluster-secret 0600 - - - for-tests-alone-as-everyone-can-read-it"
+  ];
+
+  autoTls = {
+    imports = [ secret ];
+    services.aspen.tls.auto = true;
+    services.aspen.clusterSecretFile = "/etc/aspen-cluster-secret";
+  };
+
+  # The machines that examples/secured.nix lists, with their secret.
+  cities =
+    modules:
+    lib.genAttrs [ "berlin" "paris" "rome" ] (_: {
+      imports = [
+        module
+        secret
+      ]
+      ++ modules;
+      networking.domain = "example.com";
+    });
+
   # Emulated machines boot minutes apart.
   ready.services.aspen.ready = {
     enable = true;
@@ -107,6 +130,31 @@ lib.mapAttrs scenario {
 
   names = lib.genAttrs fleet (_: named);
 
+  secured = cities [
+    ../examples/secured.nix
+    ready
+  ];
+
+  rotation = cities [
+    {
+      specialisation.secured.configuration = ../examples/secured.nix;
+      specialisation.running.configuration = {
+        imports = [
+          ../examples/secured.nix
+          ready
+        ];
+        services.aspen.settings.bootstrap = "manual";
+        services.aspen.backup.follow = true;
+      };
+    }
+  ];
+
+  patroni = cities [
+    ../examples/secured.nix
+    ready
+    ./patroni.nix
+  ];
+
   single = import ./single.nix { inherit module; };
 
   # Each specialisation is one more system to evaluate, so a machine has only those that it switches to.
@@ -143,6 +191,11 @@ lib.mapAttrs scenario {
   secrets.node = {
     imports = [ (mkNode { secretKeyFile = "/var/lib/secrets/key"; }) ];
     specialisation.token.configuration.services.aspen.httpTokenFile = "/var/lib/secrets/token";
+    specialisation.chains.configuration.services.aspen = {
+      httpTokenFile = "/var/lib/secrets/token";
+      backup.enable = true;
+      backup.follow = true;
+    };
     specialisation.users.configuration.services.aspen = {
       settings.auth_enabled = true;
       users.root = { };
@@ -186,6 +239,7 @@ lib.mapAttrs scenario {
       {
         imports = [
           members.${name}
+          autoTls
           ready
         ];
         specialisation = lib.optionalAttrs (name != "node3") { swapped.configuration = swapped nodes; };
@@ -198,6 +252,7 @@ lib.mapAttrs scenario {
           imports = [
             (mkKnown "replacement" { })
             (swapped nodes)
+            autoTls
             ready
             later
           ];
@@ -255,7 +310,14 @@ lib.mapAttrs scenario {
 
   sites = import ./sites.nix { inherit lib keys mkKnown; };
 
-  k3s = import ./k3s.nix { inherit lib fleet mkMember; };
+  k3s = import ./k3s.nix {
+    inherit
+      lib
+      fleet
+      mkMember
+      autoTls
+      ;
+  };
   kubernetes = import ./kubernetes.nix { inherit mkNode; };
 
   trouble = {

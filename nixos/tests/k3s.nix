@@ -3,6 +3,7 @@
   lib,
   fleet,
   mkMember,
+  autoTls,
 }:
 lib.genAttrs fleet (
   name:
@@ -11,9 +12,12 @@ lib.genAttrs fleet (
     # For tests alone, as everyone can read them in the store.
     certs = pkgs.runCommand "aspen-test-certificates" { nativeBuildInputs = [ pkgs.openssl ]; } ''
       mkdir $out && cd $out
-      new() { openssl req -x509 -newkey rsa:2048 -noenc -days 3650 -subj "/CN=$1" -keyout "$1-key.pem" -out "$1.pem" "''${@:2}"; }
-      signed() { new "$@" -CA ca.pem -CAkey ca-key.pem -addext basicConstraints=CA:FALSE; }
-      new ca; signed node -addext subjectAltName=IP:127.0.0.1; signed client
+      new() { openssl req -x509 -newkey rsa:2048 -noenc -days 3650 "$@"; }
+      new -subj /CN=ca -keyout client-ca-key.pem -out client-ca.pem
+      for user in root kubernetes; do
+        new -subj /CN=$user -CA client-ca.pem -CAkey client-ca-key.pem -addext basicConstraints=CA:FALSE \
+          -keyout $user.pem -out $user.pem
+      done
     '';
     install = mode: file: {
       source = "${certs}/${file}";
@@ -22,26 +26,22 @@ lib.genAttrs fleet (
   in
   {
     imports = [
-      (mkMember { } name)
+      (mkMember {
+        backup.enable = true;
+        ready.enable = true;
+      } name)
+      autoTls
       ../examples/k3s.nix
     ];
     virtualisation = {
       memorySize = 2048;
       diskSize = 4096;
     };
-    environment = {
-      etc = {
-        k3s-token.text = "for tests alone";
-        "aspen-tls/ca.pem" = install "0644" "ca.pem";
-        "aspen-tls/node.pem" = install "0644" "node.pem";
-        "aspen-tls/node-key.pem" = install "0600" "node-key.pem";
-        "aspen-tls/client.pem" = install "0644" "client.pem";
-        "aspen-tls/client-key.pem" = install "0600" "client-key.pem";
-      };
-      variables = {
-        ASPEN_CERT = "/etc/aspen-tls/client.pem";
-        ASPEN_CERT_KEY = "/etc/aspen-tls/client-key.pem";
-      };
+    environment.etc = {
+      k3s-token.text = "for tests alone";
+      "aspen-tls/client-ca.pem" = install "0644" "client-ca.pem";
+      "aspen-tls/root.pem" = install "0600" "root.pem";
+      "aspen-tls/kubernetes.pem" = install "0600" "kubernetes.pem";
     };
     services.k3s = {
       # No registry can be reached. This image serves as the pods' own and as the one that is deployed.

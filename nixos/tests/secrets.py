@@ -46,6 +46,14 @@ with subtest("root's commands find the token by themselves"):
     node.succeed("aspen status")
     assert get(node, "key") == "kept"
 
+with subtest("continuous backups follow each new token, and no switch fails"):
+    node.succeed(switch_command("chains"))
+    for _ in range(5):
+        node.succeed(f"head -c 32 /dev/urandom | base64 >{SECRETS}/token")
+        switch_without_restart(node, "chains")
+        check_continuous_backups(node)
+    node.succeed(switch_command("token"))
+
 with subtest("a reload without the token fails, and does not open the port"):
     node.succeed(f"rm {SECRETS}/token")
     node.fail("systemctl reload aspen")

@@ -15,7 +15,7 @@ NIXFMT_VERSION=0.5.3
 EXPOSURE_MAX=15
 # Scenarios for NixOS alone: the hosts have neither Kubernetes nor the module.
 # tests/e2e/healing covers the events of `replace`.
-NIXOS_ONLY='^(k3s|kubernetes|refused|replace|secrets|single)$'
+NIXOS_ONLY='^(k3s|kubernetes|patroni|refused|replace|rotation|secrets|secured|single)$'
 # Directives by the version of systemd that introduced them. Older ones pass them over, with a warning.
 declare -A SINCE=([LogFilterPatterns]=253 [RestartSteps]=254 [RestartMaxDelaySec]=254 [ImportCredential]=254 [RefreshOnReload]=260)
 
@@ -74,7 +74,7 @@ python_scenarios() {
   local scenario code=0
   for scenario in "${scenarios[@]}"; do
     cat nixos/tests/common.py "$scenario" >"$WORK/$(basename "$scenario")"
-    PYFLAKES_BUILTINS=start_all,subtest,node1,node2,node3,joiner,replacement,source,fresh,node,laptop,berlin,paris,home \
+    PYFLAKES_BUILTINS=start_all,subtest,node1,node2,node3,joiner,replacement,source,fresh,node,laptop,berlin,paris,rome,home \
       "$@" "$WORK/$(basename "$scenario")" || code=1
   done
   for scenario in tests/e2e/{hosts,kubernetes*,nat,sites,across-sites,support}/*.py; do
