@@ -86,7 +86,8 @@ class Member:
 
     def start(self, environment: str = "") -> None:
         flags = f"--config aspen.toml --data-dir {self.data} --threads {self.threads_count}"
-        self.program = self.host.start(self.name, f"{self.preload.env} {environment} aspen-node {flags}")
+        # Linux may divide CPU time among sessions. In one session, all members would get as much as one service does.
+        self.program = self.host.start(self.name, f"setsid {self.preload.env} {environment} aspen-node {flags}")
         self._log_offset = 0
         self._peer_addresses: set[str] = set()
 
