@@ -43,8 +43,8 @@ pub(crate) struct Credentials {
 /// The token of one request.
 struct SentToken {
     bytes: Box<[u8]>,
-    /// The login, once this member has accepted the token as a user's. Its expiry is not checked again. Streams and lock
-    /// waits verify their token whenever users change, and must not fail just because it has expired since they began.
+    /// The login, once this member has accepted the token as a user's. Its expiry is not checked again. Streams and
+    /// lock waits verify their token whenever users change, and must not fail just because it has expired meanwhile.
     accepted: OnceLock<Login>,
 }
 

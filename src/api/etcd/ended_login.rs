@@ -1,7 +1,7 @@
 //! Answers a watch stream whose login has ended, on a node that admits only senders with valid credentials.
 //!
-//! etcd accepts such a stream, and cancels each watch that is created on it. Java's client then logs in again, but gives
-//! up permanently if the stream itself fails. A stream that creates no watch is refused like any other call.
+//! etcd accepts such a stream, and cancels each watch that is created on it. Java's client then logs in again, but
+//! gives up permanently if the stream itself fails. A stream that creates no watch is refused like any other call.
 //!
 //! # Invariants
 //!
