@@ -33,13 +33,13 @@ pub(super) async fn read(
     state: &ReplicatedState,
     min_age: Duration,
 ) -> Result<Vec<(Instant, Revision)>, StateError> {
-    let trusted_at = Instant::now() + clock_wait(min_age);
     while !state.replica.has_leader() || state.catch_up().await.is_err() {
         ticks::pause(Duration::from_millis(CHECK_INTERVAL_MS)).await;
     }
     let reader = state.replica.reader();
     let inherited = reader.revision();
-    tokio::time::sleep_until(trusted_at).await;
+    // The wait begins only now, because a network that was down since the boot has kept the time servers away too.
+    tokio::time::sleep(clock_wait(min_age)).await;
     state.replica.reports.await_time().await;
     look_up(reader, inherited, min_age).await
 }
