@@ -58,7 +58,16 @@ fn likely_hosts(listens_on: IpAddr, addresses: &[SocketAddr], name: Option<Strin
         vec![listens_on]
     };
     ips.retain(|ip| !ip.is_loopback());
-    (!ips.is_empty()).then(|| ips.iter().map(IpAddr::to_string).chain(name).collect())
+    let mut hosts: Vec<String> = ips.iter().map(IpAddr::to_string).collect();
+    // A member's name ends with its peer port, unless that is the default one.
+    let host = name.map(|name| match name.rsplit_once(':') {
+        Some((host, _)) if !name.ends_with(']') => host.to_owned(),
+        _ => name.clone(),
+    });
+    hosts.extend(host);
+    hosts.sort();
+    hosts.dedup();
+    (!ips.is_empty()).then_some(hosts)
 }
 
 #[cfg(test)]
@@ -68,7 +77,7 @@ mod tests {
     #[test]
     fn a_member_is_reached_by_its_name_or_an_address_other_than_loopback() {
         let addresses = ["127.0.0.1:1", "192.0.2.1:1"].map(|text| text.parse().unwrap());
-        let hosts = |ip: &str| likely_hosts(ip.parse().unwrap(), &addresses, Some("paris".to_owned()));
+        let hosts = |ip: &str| likely_hosts(ip.parse().unwrap(), &addresses, Some("paris:4701".to_owned()));
         assert_eq!(hosts("0.0.0.0").unwrap(), ["192.0.2.1", "paris"]);
         assert_eq!(hosts("192.0.2.2").unwrap(), ["192.0.2.2", "paris"]);
         assert_eq!(hosts("127.0.0.1"), None);
