@@ -454,14 +454,36 @@ impl KvClient {
         #[derive(Deserialize)]
         struct Health {
             revision: u64,
+            #[serde(default)]
+            health: String,
         }
         // The health check needs no permission. A read of a key might be denied, and the node would log that.
         let call =
             Call::new(Method::GET, "/health?serializable=true", Bytes::new(), Repeat::Concurrently, deadline);
-        let health: Health =
-            self.send(Call { also_answer: Some(StatusCode::SERVICE_UNAVAILABLE), ..call }).await?;
-        self.note_revision(Revision(health.revision));
-        Ok(())
+        let answer: Result<Health, ClientError> =
+            self.send(Call { also_answer: Some(StatusCode::SERVICE_UNAVAILABLE), ..call }).await;
+        match answer {
+            Ok(answer) if answer.health != "false" => {
+                self.note_revision(Revision(answer.revision));
+                Ok(())
+            }
+            // The answer is from a proxy, or from a node whose revision may not be the cluster's.
+            Ok(_) | Err(ClientError::NotUnderstood { .. }) => self.read_a_revision(deadline).await,
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Learns a revision by reading a key. Unlike the health check, a read moves on to a member that can serve it.
+    async fn read_a_revision(&self, deadline: Deadline) -> Result<(), ClientError> {
+        let read = RangeRequest { serializable: true, ..RangeRequest::get(next_key(b"")) };
+        match self.read_until(read, deadline).await {
+            // The client may lack the permission to read this key. It then takes the revision from the health check.
+            Err(ClientError::Refused { error, .. }) if error.code == "permission_denied" => {
+                self.note_revision(Revision(self.health().await?.revision));
+                Ok(())
+            }
+            result => result.map(drop),
+        }
     }
 
     /// Sends a write in the client session of `slot`. The session lets the cluster recognize retries and apply the write only once.

@@ -171,6 +171,24 @@ async fn dead_member_is_passed_over_and_not_asked_again() {
 }
 
 #[tokio::test]
+async fn first_write_takes_its_revision_from_a_member_that_serves() {
+    for body in ["the proxy has no backend", r#"{"health": "false", "revision": 0}"#] {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let unavailable = listener.local_addr().unwrap();
+        let router = Router::new().fallback(move || async move { (StatusCode::SERVICE_UNAVAILABLE, body) });
+        tokio::spawn(async move { axum::serve(listener, router).await });
+        // This answer fits both a read and a write, because a slow health check may make the read unnecessary.
+        let answer = json!({
+            "revision": FIRST_SEEN, "kvs": [], "more": false,
+            "succeeded": true, "results": [{"put": {}}], "replayed": false,
+        });
+        let node = FakeNode::start([Act::Answer(200, answer)]).await;
+        put(&client(&[unavailable, node.address])).await.unwrap();
+        assert_eq!(node.requests().last().unwrap()["session"]["since"], json!(FIRST_SEEN), "{body}");
+    }
+}
+
+#[tokio::test]
 async fn only_a_server_that_answers_causes_advice_on_tls() {
     let plain = FakeNode::start([]).await;
     for (address, advice) in [(dead().await, "the nodes are running"), (plain.address, "serve TLS")] {
