@@ -298,9 +298,11 @@ fn holding(lines: [&str; 3], fingerprints: fn(Vec<u16>) -> Fingerprints) -> Clus
 fn secrets_differ_only_if_a_member_refuses_the_one_that_another_uses() {
     let plain = |secrets| Fingerprints { secrets, ..Fingerprints::default() };
     let derived = |secrets: Vec<u16>| Fingerprints { tokens: secrets.clone(), secrets, auto_tls: true };
-    for lines in [["a", "a", ""], ["ab", "a", "a"], ["ba", "ab", "ab"], ["b", "b", "ba"]] {
-        holding(lines, plain).expect(&[], &[]);
-        holding(lines, derived).expect(&[], &[]);
+    holding(["a", "a", ""], plain).expect(&[], &[]);
+    holding(["a", "a", ""], derived).expect(&[], &[]);
+    for lines in [["ab", "a", "a"], ["ba", "ab", "ab"], ["b", "b", "ba"]] {
+        holding(lines, plain).expect(&[], &["secret_change_unfinished"]);
+        holding(lines, derived).expect(&[], &["secret_change_unfinished"]);
     }
     for lines in [["b", "b", "a"], ["a", "ab", "ba"], ["ab", "ab", "b"]] {
         holding(lines, plain).expect(&[], &["secrets_differ"]);
@@ -309,6 +311,13 @@ fn secrets_differ_only_if_a_member_refuses_the_one_that_another_uses() {
         assert!(finding.message.ends_with("secrets: one on 1, 2; one on 3"), "{finding:?}");
         assert!(!diagnosis.is_fault_tolerant);
     }
+}
+
+#[test]
+fn auto_tls_on_only_some_members_is_reported() {
+    let if_secret =
+        |secrets: Vec<u16>| Fingerprints { auto_tls: !secrets.is_empty(), secrets, tokens: vec![1] };
+    holding(["a", "a", ""], if_secret).expect(&[], &["auto_tls_differs"]);
 }
 
 #[test]

@@ -43,7 +43,10 @@ pub(super) fn findings(
     }
     if differ_in_secrets(&members) {
         findings.push(secrets(&members, Severity::Warning, "a wiped machine may be unable to return"));
+    } else {
+        findings.extend(unfinished_change(&members));
     }
+    findings.extend(mixed_auto_tls(&members));
     findings.extend(tokens(&members));
     findings
 }
@@ -62,6 +65,30 @@ fn secrets(members: &[Member<'_>], severity: Severity, effect: &str) -> Finding 
         "give all members the same `cluster_secret_file`, and reload them (`systemctl reload aspen`). Until then, {effect}"
     );
     Finding::new(severity, "secrets_differ", message, action)
+}
+
+/// Reports the members whose secret has two lines. If the last round of a change misses one, the old secret stays valid.
+fn unfinished_change(members: &[Member<'_>]) -> Option<Finding> {
+    let nodes = named(members, |it| it.secrets.len() > 1)?;
+    let message = format!("a change of the cluster secret is unfinished: two secrets are valid on {nodes}");
+    let action =
+        "finish the steps of \"Change the secret\" in docs/operating/secured-cluster.md on all members";
+    Some(Finding::new(Severity::Warning, "secret_change_unfinished", message, action))
+}
+
+fn mixed_auto_tls(members: &[Member<'_>]) -> Option<Finding> {
+    let with = named(members, |it| it.auto_tls)?;
+    let without = named(members, |it| !it.auto_tls)?;
+    let message = format!("auto_tls is set on {with}, but not on {without}");
+    let action = "give all members the same setting, and restart one at a time. Until then, a program that trusts only one CA cannot use every member";
+    Some(Finding::new(Severity::Warning, "auto_tls_differs", message, action))
+}
+
+/// Lists the members that meet `condition`, or returns `None` if none does.
+fn named(members: &[Member<'_>], condition: fn(&Fingerprints) -> bool) -> Option<String> {
+    let nodes: Vec<_> =
+        members.iter().filter(|(_, it)| condition(it)).map(|(node, _)| node.named()).collect();
+    (!nodes.is_empty()).then(|| nodes.join(", "))
 }
 
 fn tokens(members: &[Member<'_>]) -> Option<Finding> {
