@@ -116,8 +116,9 @@ class SecuredCluster:
         with subtest("its checks pass on each member"):
             [checks] = blocks(RECIPE, "Production checklist", "sh")
             for member in self.members:
-                member.wait_until_succeeds("aspen doctor", WAIT_S)
-                printed = self.at_desk(fill_in(checks, "berlin", member.name))
+                doctor, _, others = fill_in(checks, "berlin", member.name).partition("\n")
+                self.desk.wait_until_succeeds(doctor, WAIT_S)
+                printed = self.at_desk(others)
                 assert ".backup" in printed and '"ready":true' in printed, printed
                 member.succeed(f"journalctl -u aspen | grep -F 'with {MEMORY_MIB}.0 MiB of memory'")
 
