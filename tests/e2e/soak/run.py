@@ -18,12 +18,14 @@ SCENARIOS = {
     scenario.__name__.replace("_", "-"): scenario
     for scenario in (years, moved, temporary_ipv6, two_of_five, connect, returns, cannot_dial, clock_jump)
 }
+# `years` includes a member that moves, dies and returns. The workflow runs the costly rest each night.
+DEFAULT_SCENARIOS = ["years", "temporary-ipv6", "connect", "cannot-dial"]
 
 
 def play(options: argparse.Namespace) -> None:
     assert not doctest.testmod(growth).failed, "the rule that finds growth is wrong"
     build_preload()
-    for name in dict.fromkeys(options.scenarios or SCENARIOS):
+    for name in dict.fromkeys(options.scenarios or DEFAULT_SCENARIOS):
         print(f"{name}: {SCENARIOS[name].__doc__}")
         (Path.home() / name).mkdir()
         os.chdir(Path.home() / name)
@@ -42,7 +44,7 @@ def parse() -> argparse.Namespace:
         "tests/e2e/soak/run.sh", None, __doc__, f"scenarios:{listed}", formatter_class=argparse.RawTextHelpFormatter
     )
     add = parser.add_argument
-    add("scenarios", nargs="*", metavar="SCENARIO", help="without any, all of them run")
+    add("scenarios", nargs="*", metavar="SCENARIO", help=f"by default: {' '.join(DEFAULT_SCENARIOS)}")
     add("--years", type=int, default=growth.YEARS_MIN_COUNT, metavar="N", help="how many pass (%(default)s)")
     add("--addresses", type=int, default=40, metavar="N", help="how many a member has had (%(default)s; up to 1000)")
     add("--down-s", type=int, default=20, metavar="S", help="how long a member stays switched off (%(default)s)")

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Lets clusters with TLS, logins and Linux's default UDP buffers age, and checks that they then behave like new ones.
 #
-#   tests/e2e/soak/run.sh                           runs all scenarios; --help lists them and the options
+#   tests/e2e/soak/run.sh                           runs the default scenarios; --help lists all, and the options
 #   tests/e2e/soak/run.sh years --years 1           the short form, which does not check growth
 #   tests/e2e/soak/run.sh moved --addresses 1000    a member that has had so many addresses is switched off
 #   tests/e2e/soak/run.sh clock-jump                the watchdog must end a node that spins after a jump of its clock
