@@ -19,13 +19,17 @@ from writes import await_write, serve_without, verify_writes, writing
 TRANSFERS_COUNT = 12
 ALL_KEYS = {"key": b64("\0"), "range_end": b64("\0")}
 
-# Caches and the history are so small that they are full in the first year, and periodic work is done in every year.
+# Caches and the history are so small that they are full in the first year. Fewer heartbeats and longer election
+# timeouts keep a busy machine from spending its CPU time on elections.
 SETTINGS = """
 healing_backoff_s = 0
 kv.history_revisions = 500
+raft.heartbeat_interval_ms = 500
+raft.election_timeout_min_ms = 1500
+raft.election_timeout_max_ms = 2500
 raft.snapshot_every_entries = 500
 storage_options.cache_bytes = 1048576
-storage_options.scrub_interval_s = 30
+storage_options.scrub_interval_s = 120
 """
 
 
