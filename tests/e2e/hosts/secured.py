@@ -116,9 +116,9 @@ class SecuredCluster:
         with subtest("its checks pass on each member"):
             [checks] = blocks(RECIPE, "Production checklist", "sh")
             for member in self.members:
-                doctor, _, others = fill_in(checks, "berlin", member.name).partition("\n")
+                doctor, backup, probe = fill_in(checks, "berlin", member.name).splitlines()
                 self.desk.wait_until_succeeds(doctor, WAIT_S)
-                printed = self.at_desk(others)
+                printed = self.at_desk(backup) + self.desk.wait_until_succeeds(probe, WAIT_S)
                 assert ".backup" in printed and '"ready":true' in printed, printed
                 member.succeed(f"journalctl -u aspen | grep -F 'with {MEMORY_MIB}.0 MiB of memory'")
 
