@@ -1,4 +1,4 @@
-# Connects services.patroni to the cluster of secured.nix, on one of its members.
+# Connects services.patroni to the cluster of secured.nix, on one of its members. It needs Patroni 4.1.1 or later.
 {
   config,
   lib,
@@ -18,14 +18,12 @@ in
 {
   services.patroni = {
     settings.etcd3 = {
-      # Patroni needs all members, to keep its primary while the local one is down.
+      # Patroni starts from any of these members. With use_proxies, it could not start while the first one is down.
       hosts = [
         "berlin.example.com:4600"
         "paris.example.com:4600"
         "rome.example.com:4600"
       ];
-      # Patroni would otherwise ask for the member list before it logs in, which is refused.
-      use_proxies = true;
       cacert = "/var/lib/aspen-ca/ca.pem";
       username = lib.mkDefault "patroni";
     };
