@@ -2,7 +2,6 @@
 
 pub(crate) mod connect;
 pub(crate) mod edit;
-pub(crate) mod local_node;
 pub(crate) mod password;
 
 use std::io;
@@ -24,11 +23,11 @@ use rustix::io::Errno;
 
 use self::connect::ConnectError;
 use self::edit::EditError;
-use self::local_node::LocalNodeError;
 use self::password::PasswordError;
 use crate::args::Globals;
 use crate::hints::quoted;
 use crate::local_node::LocalNode;
+use crate::local_node::error::LocalNodeError;
 
 /// The advice printed for a missing or wrong token. It replaces the node's advice, which mentions an HTTP header instead of the
 /// command's flags.

@@ -3,6 +3,8 @@
 //! A file that cannot be used stops no command, because the command may not need it. If the command then fails, the
 //! error names that file ([`LocalNode::problem`]).
 
+pub(crate) mod error;
+
 use std::env;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::path::{Path, PathBuf};
@@ -11,10 +13,10 @@ use aspen_access::cluster_secret::ClusterSecrets;
 use aspen_client::tls::read_certificates;
 use aspen_client::token::HttpToken;
 use aspen_client::{Address, home, text};
+use aspen_transport::secret_file;
 use serde::Deserialize;
 
-use crate::error::local_node::LocalNodeError;
-use crate::secrets;
+use self::error::LocalNodeError;
 
 /// Path of the node's settings file when systemd runs the node as `aspen.service`. It is used unless `ASPEN_CONFIG` names
 /// another file.
@@ -104,7 +106,7 @@ impl LocalNode {
     /// Reads the node's cluster secret.
     pub fn secrets(&self) -> Result<ClusterSecrets, LocalNodeError> {
         let path = self.cluster_secret_file.clone().or_else(|| credential(SECRET_CREDENTIAL));
-        secrets::read(&usable(path.ok_or(LocalNodeError::NoSecret)?)?)
+        read_secret(&usable(path.ok_or(LocalNodeError::NoSecret)?)?)
     }
 
     /// Reads the node's token, or derives it. As on the node, a token file wins over the cluster secret.
@@ -211,6 +213,14 @@ fn is_of_this_machine(addr: SocketAddr) -> bool {
         socket.local_addr()
     };
     addr.ip().is_loopback() || source().is_ok_and(|source| source.ip() == addr.ip())
+}
+
+/// Reads the cluster secret from a file or a pipe.
+pub(super) fn read_secret(path: &Path) -> Result<ClusterSecrets, LocalNodeError> {
+    // The file may be a credential of any systemd unit, and then looks readable by its group.
+    let text = secret_file::read_once(path, path.parent())?;
+    ClusterSecrets::parse(text.expose())
+        .map_err(|source| LocalNodeError::InvalidSecret { path: path.to_owned(), source })
 }
 
 #[cfg(test)]

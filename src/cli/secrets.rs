@@ -1,20 +1,15 @@
 //! `aspen ca` and `aspen token`, which print what follows from the cluster secret. They contact no node.
 
-use std::path::Path;
-
-use aspen_access::cluster_secret::ClusterSecrets;
-use aspen_transport::secret_file;
 use serde_json::json;
 
 use crate::args::SecretArgs;
-use crate::error::local_node::LocalNodeError;
 use crate::error::{CliError, Exit};
-use crate::local_node::LocalNode;
+use crate::local_node::{LocalNode, read_secret};
 use crate::output::Terminal;
 
 pub(super) fn print_ca(terminal: &mut Terminal<'_>, args: &SecretArgs) -> Result<Exit, CliError> {
     let secrets = match &args.cluster_secret_file {
-        Some(path) => read(path)?,
+        Some(path) => read_secret(path)?,
         None => {
             let node = LocalNode::find()?;
             let secrets = node.secrets()?;
@@ -34,17 +29,9 @@ pub(super) fn print_ca(terminal: &mut Terminal<'_>, args: &SecretArgs) -> Result
 
 pub(super) fn print_token(terminal: &mut Terminal<'_>, args: &SecretArgs) -> Result<Exit, CliError> {
     let token = match &args.cluster_secret_file {
-        Some(path) => read(path)?.token(),
+        Some(path) => read_secret(path)?.token(),
         None => LocalNode::find()?.token()?.expose().to_owned(),
     };
     terminal.result(&json!({ "token": token }), &token)?;
     Ok(Exit::Done)
-}
-
-/// Reads the cluster secret from a file or a pipe.
-pub(super) fn read(path: &Path) -> Result<ClusterSecrets, LocalNodeError> {
-    // The file may be a credential of any systemd unit, and then looks readable by its group.
-    let text = secret_file::read_once(path, path.parent())?;
-    ClusterSecrets::parse(text.expose())
-        .map_err(|source| LocalNodeError::InvalidSecret { path: path.to_owned(), source })
 }

@@ -14,8 +14,8 @@ use aspen_client::token::HttpToken;
 use aspen_client::{Address, BuildError};
 
 use crate::args::Globals;
-use crate::error::local_node::LocalNodeError;
 use crate::local_node::LocalNode;
+use crate::local_node::error::LocalNodeError;
 
 impl Globals {
     pub(super) fn tls_files(&self) -> TlsFiles {
