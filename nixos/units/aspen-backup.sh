@@ -42,8 +42,8 @@ esac
 count="${BACKUP_KEEP%d}"
 if [ "${1:-}" = --follow ]; then
   set -- --follow --full-every "${BACKUP_FULL_EVERY:-24h}"
-  # Chains are only counted, so `aspen` must get any d, and refuse it.
-  count="$BACKUP_KEEP"
+  # Chains are only counted. Unless each lasts a day, `aspen` must get any d, and refuse it.
+  [ "${BACKUP_FULL_EVERY:-24h}" = 24h ] || count="$BACKUP_KEEP"
 elif [ "$count" != "$BACKUP_KEEP" ]; then
   set -- "$@" --keep-daily "$count"
 fi

@@ -158,7 +158,7 @@ def keep_chain(cluster: SecuredCluster) -> None:
         member.succeed("systemctl stop by-hand")
     with subtest("the service continues it, and the chain restores the newest state and an earlier one"):
         [service] = blocks(CHAINS, "Run it as a service", "sh")
-        edit_unit(member, service, fill_in(blocks(BACKUP, "Schedule backups", "ini")[0], "30d", "30"))
+        edit_unit(member, service, blocks(BACKUP, "Schedule backups", "ini")[0])
         revision = re.search(r"revision (\d+)", member.succeed("aspen put /app/chained earlier"))[1]
         earlier = content(member)
         await_chain(member, "newest", OTHER_DISK)
