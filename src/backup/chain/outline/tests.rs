@@ -18,7 +18,7 @@ fn write_chain(dir: &Path, random: &mut StdRng) {
         time_ms: random.random_range(0..2_000_000),
     };
     let id = ChainId { base, cluster_id: "7ab6271e-ca92-46c2-865a-39464a5ce2dd".parse().unwrap(), tag: 0 };
-    std::fs::write(dir.join(base_name(id, false)), "").unwrap();
+    std::fs::write(dir.join(base_name(id, false)), "xx").unwrap();
     let mut ends = vec![base; random.random_range(1..=2)];
     let mut to = base;
     for round in 0..120 {
@@ -30,13 +30,17 @@ fn write_chain(dir: &Path, random: &mut StdRng) {
             4 => Kind::Provisional,
             _ => Kind::Timed,
         };
-        let mark =
-            Mark::new(kind, Sum::default(), Users { may_differ: fault == 5, digest: Some(round) }, None);
+        let mark = Mark::new(
+            kind,
+            Sum::default().with(b"xx"),
+            Users { may_differ: fault == 5, digest: Some(round) },
+            None,
+        );
         ends.rotate_left(1);
         let from = std::mem::replace(&mut ends[0], to);
         let file = ChangeFile { from, to, mark, is_encrypted: false, bytes: 0, is_run: false };
         if fault != 6 {
-            std::fs::write(dir.join(file.name(id)), if fault == 7 { "x" } else { "" }).unwrap();
+            std::fs::write(dir.join(file.name(id)), if fault == 7 { "x" } else { "xx" }).unwrap();
         }
     }
 }
