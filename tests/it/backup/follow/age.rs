@@ -57,7 +57,7 @@ impl Bucket {
 
     fn add_old_chains(&self, days: u32) -> Vec<Vec<String>> {
         let chains = Vec::from_iter((1..=days).map(|day| old_chain(&self.chain, day)));
-        self.store().objects.extend(chains.concat().into_iter().map(|name| (name, Bytes::new())));
+        self.store().objects.extend(chains.concat().into_iter().map(|name| (name, Bytes::from("x"))));
         chains
     }
 }
@@ -87,7 +87,7 @@ async fn restore_skips_the_names_of_old_chains_unless_they_reach_further() {
     let stem = old[0][240].strip_suffix(".backup").unwrap();
     let newest =
         format!("{stem}.000000000008-20200201T000000000Z.000000000009-20200201T000001000Z.1.changes");
-    bucket.store().objects.insert(newest, Bytes::new());
+    bucket.store().objects.insert(newest, Bytes::from("x"));
     let output = site.command(cluster, &format!("restore {location} --replace")).output().unwrap();
     assert!(!output.status.success() && format!("{output:?}").contains(stem), "{output:?}");
 }
