@@ -68,7 +68,8 @@ pub struct Metrics {
 /// If the process has a registry already.
 pub fn install() -> Result<Metrics, MetricsError> {
     let registries = Registries::new()?;
-    let metrics = Metrics::new(&registries);
+    // The meters of the load register their series when they are created, so they need a recorder already.
+    let metrics = ::metrics::with_local_recorder(&registries, || Metrics::new(&registries));
     ::metrics::set_global_recorder(registries).expect("the registry is installed only once");
     describe();
     Ok(metrics)
