@@ -155,9 +155,9 @@ impl Banner {
         if let (Some(secret), None) = (&self.auto_tls_secret, &self.tls_settings) {
             let secret = quoted_absolute(secret);
             writeln!(f, "\nDerive the files for the command line:")?;
-            writeln!(f, "  aspen ca --cluster-secret-file {secret} >{CA_FILE}")?;
+            writeln!(f, "  aspen ca --cluster-secret-file {secret} > {CA_FILE}")?;
             if self.token_file.is_none() {
-                writeln!(f, "  (umask 077; aspen token --cluster-secret-file {secret} >{TOKEN_FILE})")?;
+                writeln!(f, "  (umask 077; aspen token --cluster-secret-file {secret} > {TOKEN_FILE})")?;
             }
         }
         if self.status.state != NodeState::WaitingForInit {
