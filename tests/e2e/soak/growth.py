@@ -56,13 +56,16 @@ class Measure(NamedTuple):
     title: str
     # The growth in a year that noise, or a table that is still far from its limit, can explain.
     tolerance: int
+    # How far two measurements of a member that does not grow can be apart.
+    swing: int = 0
 
 
 TRAFFIC = Measure("idle B/s", 300)
 # The series of a removed member stay for half a minute.
 SERIES = Measure("metrics", 3)
 SAMPLED: dict[Measure, Callable[[Member], float]] = {
-    Measure("heap KiB", 200): lambda member: member.preload.heap_bytes() / KIB,
+    # From one year to the next, the heap rises or falls by up to 5 MiB.
+    Measure("heap KiB", 200, 6 * KIB): lambda member: member.preload.heap_bytes() / KIB,
     # This includes the free memory that the allocator keeps.
     Measure("anonymous MiB", 8): anonymous_mib,
     Measure("descriptors", 0): lambda member: process_count(member, "fd"),
@@ -73,16 +76,18 @@ SAMPLED: dict[Measure, Callable[[Member], float]] = {
 MEASURES = [*SAMPLED, SERIES, TRAFFIC]
 
 
-def keeps_growing(values: list[int], tolerance: int) -> bool:
+def keeps_growing(values: list[int], tolerance: int, swing: int = 0) -> bool:
     """Whether the values rise in most years and overall. A cache that fills once, or a spike, is no such growth.
 
     >>> keeps_growing([10, 12, 14, 16, 18, 20], 1), keeps_growing([10, 12, 90, 16, 18, 20], 1)
     (True, True)
     >>> keeps_growing([10, 10, 10, 90, 90, 90], 1), keeps_growing([10, 12, 14, 10, 12, 14], 1)
     (False, False)
+    >>> keeps_growing([10, 12, 14, 16], 1, swing=5), keeps_growing([10, 12, 14, 16], 1, swing=6)
+    (True, False)
     """
     steps = [after - before for before, after in itertools.pairwise(values)]
-    return median(steps) > tolerance and sum(steps) > tolerance * len(steps)
+    return median(steps) > tolerance and sum(steps) > max(tolerance * len(steps), swing)
 
 
 class Growth:
@@ -112,5 +117,5 @@ class Growth:
         return [
             f"{measure.title} of {member.name}, by more than {measure.tolerance} a year: {values}"
             for (measure, member), values in self.years.items()
-            if keeps_growing(values[WARM_UP_YEARS - 1 :], measure.tolerance)
+            if keeps_growing(values[WARM_UP_YEARS - 1 :], measure.tolerance, measure.swing)
         ]
