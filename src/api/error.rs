@@ -96,6 +96,12 @@ pub(crate) enum ApiError {
     Timeout { waited_ms: u64 },
     #[error("internal error: the request handler panicked")]
     Panicked,
+    #[error(
+        "{write} was applied, and left the store at revision {revision}, but its results cannot be returned: {cause}"
+    )]
+    Applied { write: &'static str, revision: i64, succeeded: bool, cause: Box<ApiError> },
+    #[error("the cluster has revoked the client, but this node still admits it: {cause}")]
+    RevokedButAdmitted { cause: Box<ApiError> },
 }
 
 impl ApiError {
@@ -103,6 +109,7 @@ impl ApiError {
         match self {
             Self::Kv(error) | Self::Cluster(ClusterError::Kv(error)) => kv_status(error),
             Self::Cluster(error) => cluster_status(error),
+            Self::Applied { cause, .. } | Self::RevokedButAdmitted { cause } => cause.status(),
             Self::Denied(_) => StatusCode::FORBIDDEN,
             Self::Agent(error) => agent_status(error),
             Self::Peer(PeerError::BadTicket { .. }) => StatusCode::BAD_REQUEST,
@@ -150,6 +157,11 @@ impl ApiError {
                     ..(&KvError::from((*denied.cause).clone())).into()
                 };
             }
+            Self::Applied { cause, .. } => {
+                let action = "do not send it as a new write. To get its results, repeat it with the same session and sequence if it has them, or read the keys at that revision or the one before. That needs permission to read the keys, and \"encoding\": \"base64\" for binary data";
+                return ErrorBody { action: action.to_owned(), ..self.body_around(cause) };
+            }
+            Self::RevokedButAdmitted { cause } => return self.body_around(cause),
             Self::Form(error) => (error.code(), error.action()),
             Self::Peer(error) => (error.code(), error.action()),
             Self::Agent(error) => (error.code(), error.action()),
@@ -228,6 +240,14 @@ impl ApiError {
         ErrorBody { details: self.details(), ..ErrorBody::new(code, self.to_string(), action) }
     }
 
+    /// Returns the body of `cause`, whose code programs compare, with this error's message and further details.
+    fn body_around(&self, cause: &Self) -> ErrorBody {
+        let mut body = cause.body();
+        body.message = self.to_string();
+        body.details.extend(self.details());
+        body
+    }
+
     /// Returns the fields for `details` in the JSON error body, such as the limit that was exceeded. Empty for `Kv` and
     /// `Cluster` errors, which build their own bodies.
     fn details(&self) -> Map<String, Value> {
@@ -250,6 +270,14 @@ impl ApiError {
             Self::TimeTooOld { earliest_ms } => vec![("earliest_ms", (*earliest_ms).into())],
             Self::FutureTime { now_ms } => vec![("now_ms", (*now_ms).into())],
             Self::TimesAhead { from, until } => vec![("from", (*from).into()), ("until", (*until).into())],
+            Self::Applied { revision, succeeded, .. } => {
+                vec![
+                    ("applied", true.into()),
+                    ("revision", (*revision).into()),
+                    ("succeeded", (*succeeded).into()),
+                ]
+            }
+            Self::RevokedButAdmitted { .. } => vec![("applied", true.into())],
             Self::Agent(error) => agent_details(error),
             Self::Form(FormError::Limit { error, .. }) => return ErrorBody::from(error).details,
             _ => Vec::new(),

@@ -4,6 +4,7 @@ mod connections;
 mod discovery;
 mod etcd_clients;
 mod large_requests;
+mod outcomes;
 mod revision_times;
 mod transactions;
 mod watches;

@@ -84,8 +84,16 @@ pub(crate) async fn revoke(
     let revoked = change(&shared, audit, Change::RevokeClient(ClientRevocation { name: name.clone() })).await;
     // Report an error if this node's settings also declare the client. This node keeps admitting such a client, even after the
     // cluster has revoked it.
-    ensure_not_configured(&shared, |known| known.name == name || Some(&known.public_key) == key.as_ref())?;
-    revoked.map(|()| Json(json!({ "revoked": name })))
+    let unconfigured =
+        ensure_not_configured(&shared, |known| known.name == name || Some(&known.public_key) == key.as_ref());
+    match (revoked, unconfigured) {
+        (Ok(()), Ok(())) => Ok(Json(json!({ "revoked": name }))),
+        (Ok(()), Err(configured)) => Err(ApiError::RevokedButAdmitted { cause: Box::new(configured.into()) }),
+        (Err(ApiError::Kv(KvError::Auth(AuthError::NotFound { .. }))), Err(configured)) => {
+            Err(configured.into())
+        }
+        (Err(error), _) => Err(error),
+    }
 }
 
 async fn change(shared: &Shared, audit: Audit, change: Change) -> Result<(), ApiError> {

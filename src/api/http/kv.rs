@@ -41,13 +41,14 @@ async fn run_write(
 ) -> Result<Response, ApiError> {
     let JsonBody { value: form, mut held } = body;
     let encoding = form.encoding;
-    let write = |etcd: Etcd, caller: Caller, mut request: Request| async move {
+    let request = form.into_request()?;
+    let only_reads = matches!(&request.op, Some(Op::Txn(txn)) if txn.only_reads());
+    let write = move |etcd: Etcd, caller: Caller, mut request: Request| async move {
         etcd.ensure_allowed(&caller, &request).await?;
         // Remove the session from the request if the client may not write. A session only ensures that a retried write takes
         // effect once, so such a client needs none. Storing its session could evict the session of a writer.
         request.session.take_if(|_| etcd.ensure_writer(&caller).is_err());
-        let is_read =
-            request.session.is_none() && matches!(&request.op, Some(Op::Txn(txn)) if txn.only_reads());
+        let is_read = request.session.is_none() && only_reads;
         let timer = if is_read { etcd.api.load.gets.begin() } else { etcd.api.load.puts.begin() };
         let is_compaction = matches!(request.op, Some(Op::Compaction(_)));
         let kv = etcd.api.kv.clone();
@@ -62,19 +63,32 @@ async fn run_write(
         if is_read {
             etcd.ensure_current(&caller)?;
         }
-        if written.reply.replayed {
-            etcd.ensure_may_replay(&caller, &written.reply)?;
-        }
-        Ok(written)
+        let readable =
+            if written.reply.replayed { etcd.ensure_may_replay(&caller, &written.reply) } else { Ok(()) };
+        Ok((written, readable))
     };
-    let WriteReply { reply, share } = run(&Etcd(shared), &sender, form.into_request()?, write).await?;
+    let (WriteReply { reply, share }, readable) = run(&Etcd(shared), &sender, request, write).await?;
+    // From here on, every error must say that the write was applied. Otherwise the client would take it for a refusal.
+    let write = if reply.replayed { "an earlier write with this session and sequence" } else { "the write" };
+    let revision = reply.revision;
+    let succeeded = reply.succeeded();
+    let after_write = move |cause: ApiError| {
+        if only_reads {
+            cause
+        } else {
+            ApiError::Applied { write, revision, succeeded, cause: Box::new(cause) }
+        }
+    };
+    readable.map_err(|refusal| after_write(refusal.into()))?;
     let share = match held.elements.take() {
         Some(elements) => ReplyShare::new((share, elements)),
         None => share,
     };
     drop(held);
     let reply_bytes = reply.encoded_len();
-    output::write_out(reply_bytes, move || Ok(page(&WriteReplyForm::new(&reply, encoding)?, share))).await?
+    let encode = move || WriteReplyForm::new(&reply, encoding).map(|form| page(&form, share));
+    let encoded = output::write_out(reply_bytes, encode).await.map_err(|error| after_write(error.into()))?;
+    encoded.map_err(|error| after_write(error.into()))
 }
 
 /// Builds a successful reply for a compaction whose revision is already compacted, so that a compaction is safe to retry. etcd's

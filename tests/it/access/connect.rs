@@ -132,6 +132,28 @@ async fn a_tunnel_names_itself_as_one_member_and_serves_no_page_of_another_site(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn revocation_says_that_it_was_applied_although_the_settings_still_admit_the_key() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_, key) = keygen(dir.path(), "ci.key");
+    let config = dir.path().join("aspen.toml");
+    write_secret(&config, "");
+    let cluster = Cluster::start(1, &["--config", config.to_str().unwrap()]).await;
+    let node = &cluster.nodes[0];
+    node.post("/clients", &json!({"name": "app", "public_key": key})).ok();
+    write_secret(
+        &config,
+        &format!("client_keys = [{{ name = 'ci', public_key = '{key}', prefixes = ['ci/'] }}]"),
+    );
+    node.signal("HUP");
+    wait_until("the node has read it", || node.get("/clients").ok()["configured"][0]["name"] == "ci");
+
+    let refused = request(node.http(), "DELETE", "/clients/app", "", b"").json();
+    assert_eq!(refused["error"]["code"], "client_configured", "{refused}");
+    assert_eq!(refused["error"]["details"]["applied"], true, "{refused}");
+    assert_eq!(node.get("/clients").ok()["clients"], json!([]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn keys_in_the_settings_come_and_go_with_sighup() {
     let dir = tempfile::tempdir().unwrap();
     let ((key_file, key), config) = (keygen(dir.path(), "ci.key"), dir.path().join("aspen.toml"));

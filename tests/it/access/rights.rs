@@ -229,6 +229,10 @@ async fn stored_reply_of_a_session_goes_only_to_clients_that_may_read_it() {
     let mut first = write(&owner, "a").ok();
     let refused = write(&other, "b");
     assert!(refused.status == 403 && !refused.body.contains("private"), "{refused:?}");
+    assert!(
+        refused.body.contains("an earlier write with this session and sequence was applied"),
+        "{refused:?}"
+    );
     // A retry takes effect once, also if the program has changed its token since.
     first["replayed"] = true.into();
     assert_eq!(write(&owner, "a").ok(), first);
