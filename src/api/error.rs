@@ -54,6 +54,8 @@ pub(crate) enum ApiError {
         "that time has no certain revision, because the times of revisions {from} to {until} were ahead of the cluster's clock"
     )]
     TimesAhead { from: u64, until: u64 },
+    #[error("a key or value in the changes of revision {revision} is not valid UTF-8")]
+    BinaryChange { revision: u64 },
     #[error("invalid JSON in the request body: {0}")]
     BadJson(#[from] serde_json::Error),
     #[error("cannot read the request body: {reason}")]
@@ -117,7 +119,7 @@ impl ApiError {
             Self::Peer(PeerError::UnsupportedByBackend { .. }) => StatusCode::NOT_IMPLEMENTED,
             Self::Peer(PeerError::NotSaved { .. }) | Self::Panicked => StatusCode::INTERNAL_SERVER_ERROR,
             Self::Form(FormError::Limit { error, .. }) => kv_status(error),
-            Self::Form(FormError::NotUtf8 { .. }) => StatusCode::NOT_ACCEPTABLE,
+            Self::Form(FormError::NotUtf8 { .. }) | Self::BinaryChange { .. } => StatusCode::NOT_ACCEPTABLE,
             Self::Form(_)
             | Self::NoChange
             | Self::OutOfBounds { .. }
@@ -187,6 +189,10 @@ impl ApiError {
             Self::TimesAhead { .. } => (
                 "times_ahead",
                 "use a revision that `aspen history` lists instead of a time, and check the members' clocks",
+            ),
+            Self::BinaryChange { .. } => (
+                "not_utf8",
+                "watch again from that revision with encoding=base64, and send the key or prefix in base64 too",
             ),
             Self::BrokenBody { .. } => ("broken_body", "send the request again"),
             Self::BodyTooLarge { .. } => ("body_too_large", "split the request into smaller ones"),
@@ -278,6 +284,7 @@ impl ApiError {
                 ]
             }
             Self::RevokedButAdmitted { .. } => vec![("applied", true.into())],
+            Self::BinaryChange { revision } => vec![("revision", (*revision).into())],
             Self::Agent(error) => agent_details(error),
             Self::Form(FormError::Limit { error, .. }) => return ErrorBody::from(error).details,
             _ => Vec::new(),

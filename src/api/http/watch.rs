@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aspen_model::json::{ChangesForm, Encoding, WatchForm};
+use aspen_model::json::{Encoding, WatchForm};
 use aspen_model::{AuthError, Event, KeyRange, KvError, Revision};
 use aspen_store::state::watch::{ChunkError, Chunks, Notification, WatchStream, Watched};
 use axum::Extension;
@@ -34,6 +34,9 @@ const WATCH_IDLE_MS: u64 = 5_000;
 
 /// The header in which a reconnecting browser sends the ID of the last event that it has received.
 const LAST_EVENT_ID: &str = "last-event-id";
+
+/// Server-sent events are always UTF-8, but some HTTP libraries read any text without a charset as Latin-1.
+const CONTENT_TYPE: &str = "text/event-stream; charset=utf-8";
 
 /// One server-sent event, as a stream of chunks. An error in the stream aborts the connection, and clients then discard the
 /// incomplete event.
@@ -124,7 +127,7 @@ pub(crate) async fn watch(
     let events = stream::unfold(events, |mut events| async move { Some((events.next().await?, events)) });
     // The stream ends when the node stops. The client can resume from its last event ID on another member.
     let body = short(sse::progress(sent)).chain(events.flatten()).take_until(stopping.cancelled_owned());
-    let headers = [(header::CONTENT_TYPE, "text/event-stream"), (header::CACHE_CONTROL, "no-cache")];
+    let headers = [(header::CONTENT_TYPE, CONTENT_TYPE), (header::CACHE_CONTROL, "no-cache")];
     Ok((headers, Extension(Streamed::Messages), Body::from_stream(body)).into_response())
 }
 
@@ -158,13 +161,13 @@ impl EventStream {
         if self.has_ended {
             return None;
         }
-        Some(self.event().await.unwrap_or_else(|refusal| {
+        Some(self.event().await.unwrap_or_else(|error| {
             self.has_ended = true;
-            short(sse::error(&ApiError::from(refusal).form()))
+            short(sse::error(&error.form()))
         }))
     }
 
-    async fn event(&mut self) -> Result<Message, Refusal> {
+    async fn event(&mut self) -> Result<Message, ApiError> {
         loop {
             // Check the permissions before each event, so that the client gets no change that was written after it lost its
             // permission.
@@ -200,7 +203,7 @@ impl EventStream {
                 }
                 continue;
             };
-            match news? {
+            match news.map_err(Refusal::from)? {
                 Notification::Changes { events, .. } => self.ready = events.into(),
                 Notification::Large { large, .. } => {
                     self.shared.ensure_may_still_read(&mut self.caller, &self.range)?;
@@ -217,7 +220,7 @@ impl EventStream {
         }
     }
 
-    async fn large(&mut self, revision: Revision, chunks: Chunks) -> Result<Message, Refusal> {
+    async fn large(&mut self, revision: Revision, chunks: Chunks) -> Result<Message, ApiError> {
         // If the client wants UTF-8, first read all chunks once to check that their keys and values are UTF-8. An error cannot
         // be reported once a part of the event is sent.
         let mut unchecked = (self.encoding == Encoding::Utf8).then(|| chunks.clone());
@@ -226,7 +229,7 @@ impl EventStream {
                 Ok(Some(events)) => ensure_encodable(&events, self.encoding)?,
                 Ok(None) => unchecked = None,
                 Err(ChunkError::Compacted { oldest }) => return Err(self.compacted(oldest)),
-                Err(ChunkError::State(error)) => return Err(error.into()),
+                Err(ChunkError::State(error)) => return Err(Refusal::from(error).into()),
             }
         }
         self.sent = revision;
@@ -236,7 +239,7 @@ impl EventStream {
         Ok(crate::rope::encode(sse::changes(revision, self.encoding), events.boxed()))
     }
 
-    fn compacted(&self, oldest: Revision) -> Refusal {
+    fn compacted(&self, oldest: Revision) -> ApiError {
         KvError::Compacted { requested: self.sent.next(), compacted: oldest }.into()
     }
 }
@@ -246,13 +249,11 @@ fn revision_of(event: &Event) -> Revision {
 }
 
 /// Fails if `encoding` is UTF-8 and a key or value in `events` is not valid UTF-8.
-fn ensure_encodable(events: &[Event], encoding: Encoding) -> Result<(), KvError> {
+fn ensure_encodable(events: &[Event], encoding: Encoding) -> Result<(), ApiError> {
     let is_binary = |event: &&Event| {
         let mut bytes = event.kv.iter().chain(&event.prev_kv).flat_map(|kv| [&kv.key, &kv.value]);
         encoding == Encoding::Utf8 && bytes.any(|bytes| std::str::from_utf8(bytes).is_err())
     };
     let Some(event) = events.iter().find(is_binary) else { return Ok(()) };
-    // Build the event's JSON only to get its error, which names the field that is not UTF-8.
-    let form = ChangesForm::new(revision_of(event), std::slice::from_ref(event), encoding);
-    form.map(drop).map_err(|error| KvError::BadRequest { reason: error.to_string() })
+    Err(ApiError::BinaryChange { revision: revision_of(event).0 })
 }

@@ -27,3 +27,16 @@ async fn error_after_an_applied_write_says_so_and_leads_to_the_results() {
     assert_eq!(node.value("a"), None);
     assert_eq!(take("YQ==", "base64").ok()["results"][0]["range"]["kvs"][0]["value"], "/wA=");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watch_names_its_charset_and_asks_for_base64_at_a_binary_value() {
+    let cluster = Cluster::start(1, &[]).await;
+    let node = &cluster.nodes[0];
+    node.put("a", "Köln");
+    node.post("/write", &json!({"encoding": "base64", "put": {"key": "YQ==", "value": "/wA="}})).ok();
+    let watch = node.get("/watch?key=a&from=1");
+    assert!(watch.head.contains("text/event-stream; charset=utf-8"), "{watch:?}");
+    for part in ["Köln", r#""code":"not_utf8""#, "encoding=base64", r#""details":{"revision":3}"#] {
+        assert!(watch.body.contains(part), "{part}: {watch:?}");
+    }
+}
