@@ -205,9 +205,10 @@ impl ApiError {
             Self::WrongMethod { .. } => {
                 ("wrong_method", "use a method that the response header 'allow' lists")
             }
-            Self::Unauthorized { .. } => {
-                ("unauthorized", "send the header 'authorization: Bearer TOKEN' with the node's token")
-            }
+            Self::Unauthorized { .. } => (
+                "unauthorized",
+                "send the header 'authorization: Bearer TOKEN'. A user gets a token by sending the name and the password to POST /v3/auth/authenticate, and again when it has expired. A client token or the node's token works too",
+            ),
             Self::BadClusterId { .. } => {
                 ("bad_request", "send the ID that GET /cluster shows, or omit the header")
             }

@@ -160,7 +160,10 @@ impl AuthError {
             Self::NotEnabled => {
                 "send requests without a token, or enable authentication: `aspen auth enable`"
             }
-            Self::NoUser | Self::BadToken | Self::BadPassword => "log in with a user name and password",
+            Self::NoUser | Self::BadToken => {
+                "log in with a user name and password; over HTTP, POST /v3/auth/authenticate returns the bearer token to send"
+            }
+            Self::BadPassword => "log in with a user name and password",
             Self::Denied => "ask an administrator to grant the user a role that allows it",
             Self::Outdated => "retry the request",
             Self::ClientDenied { .. } => {

@@ -172,7 +172,12 @@ fn token_is_asked_for_and_must_be_the_right_one() {
     assert!(before.head.contains("www-authenticate: bearer"), "{before:?}");
     for wrong in ["Bearer 0123456789abcdeF", "Bearer 0123456789abcde", "Bearer ", "Basic 0123456789abcdef"] {
         let answer = write(&format!("authorization: {wrong}\r\n"));
-        assert_error(&answer, 401, "unauthorized", &["authorization: Bearer TOKEN"]);
+        assert_error(
+            &answer,
+            401,
+            "unauthorized",
+            &["authorization: Bearer TOKEN", "POST /v3/auth/authenticate"],
+        );
     }
     for path in ["/health", "/metrics", "/iroh-metrics", "/cluster", "/peers"] {
         assert_error(&node.get(path), 401, "unauthorized", &["requires a token, but the request has none"]);
