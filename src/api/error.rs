@@ -5,6 +5,7 @@ mod peer;
 use aspen_model::json::{ErrorBody, ErrorForm, FormError, OTHER_CLUSTER, OTHER_CLUSTER_ACTION};
 use aspen_model::{
     AgentError, AuthError, ClusterError, ClusterId, KvError, NodeId, ParseNodeIdError, ParseTicketIdError,
+    RestoreId,
 };
 use axum::Json;
 use axum::http::{Method, StatusCode, header};
@@ -56,6 +57,10 @@ pub(crate) enum ApiError {
     TimesAhead { from: u64, until: u64 },
     #[error("a key or value in the changes of revision {revision} is not valid UTF-8")]
     BinaryChange { revision: u64 },
+    #[error(
+        "restore {id} would leave its keys without authentication, because its catalog was discarded or refused"
+    )]
+    CatalogLost { id: RestoreId },
     #[error("invalid JSON in the request body: {0}")]
     BadJson(#[from] serde_json::Error),
     #[error("cannot read the request body: {reason}")]
@@ -122,6 +127,7 @@ impl ApiError {
             Self::Form(FormError::NotUtf8 { .. }) | Self::BinaryChange { .. } => StatusCode::NOT_ACCEPTABLE,
             Self::Form(_)
             | Self::NoChange
+            | Self::CatalogLost { .. }
             | Self::OutOfBounds { .. }
             | Self::BadNodeId(_)
             | Self::BadTicketId(_)
@@ -194,6 +200,9 @@ impl ApiError {
                 "not_utf8",
                 "watch again from that revision with encoding=base64, and send the key or prefix in base64 too",
             ),
+            Self::CatalogLost { .. } => {
+                ("bad_restore", "begin again with a new ID, and send the catalog before the chunks")
+            }
             Self::BrokenBody { .. } => ("broken_body", "send the request again"),
             Self::BodyTooLarge { .. } => ("body_too_large", "split the request into smaller ones"),
             Self::WrongContentType { .. } => {
@@ -286,6 +295,7 @@ impl ApiError {
             }
             Self::RevokedButAdmitted { .. } => vec![("applied", true.into())],
             Self::BinaryChange { revision } => vec![("revision", (*revision).into())],
+            Self::CatalogLost { .. } => vec![("reason", self.to_string().into())],
             Self::Agent(error) => agent_details(error),
             Self::Form(FormError::Limit { error, .. }) => return ErrorBody::from(error).details,
             _ => Vec::new(),

@@ -10,12 +10,13 @@ use aspen_client::BackupBody;
 use aspen_model::json::{CatalogForm, ChainProgressForm, RestoreForm, RestoreReplyForm, StoredBackupForm};
 use aspen_model::restore_step::Step;
 use aspen_model::{
-    AuthError, BackupCatalog, BackupOrigin, BackupStatus, ClusterVersion, KvError, Request, RestoreMirror,
-    Revision, WriteReply, key_count, limits,
+    AuthError, BackupCatalog, BackupOrigin, BackupStatus, ClusterVersion, KvError, Request, RestoreId,
+    RestoreMirror, Revision, WriteReply, key_count, limits,
 };
 use aspen_raft::backend::BackupStream;
 use aspen_store::copies::backup::{PLAIN_VERSION, VERSION, is_old_chunk};
 use aspen_store::memory::fair_queue::Flow;
+use aspen_store::state::StagedRestore;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderMap, HeaderValue, header};
@@ -219,6 +220,18 @@ fn count_elements(form: &RestoreForm) -> Result<usize, KvError> {
     if ops > max_ops { Err(KvError::TooManyOps { ops, max_ops }) } else { Ok(ops) }
 }
 
+/// Refuses to commit a restore that has lost its catalog, and so would expose keys that authentication protected. This
+/// check precedes the log, because members of every release must apply a logged commit alike.
+async fn ensure_auth_is_staged(shared: &Shared, id: RestoreId) -> Result<(), ApiError> {
+    let Some(service) = &shared.api.service else { return Ok(()) };
+    service.state.catch_up().await?;
+    match service.replica.reader().has_restore_lost_auth(id).await {
+        Ok(false) => Ok(()),
+        Ok(true) => Err(ApiError::CatalogLost { id }),
+        Err(error) => Err(KvError::Storage { reason: error.to_string() }.into()),
+    }
+}
+
 async fn run_step(
     shared: Arc<Shared>,
     audit: Audit,
@@ -232,7 +245,13 @@ async fn run_step(
     {
         catalog.token_key = rand::random::<[u8; 32]>().to_vec().into();
     }
+    if let (Some(Step::Commit(_)), Some(id)) = (&step.step, step.restore_id()) {
+        ensure_auth_is_staged(&shared, id).await?;
+    }
     let described = match &step.step {
+        Some(Step::Catalog(catalog)) if !catalog.token_key.is_empty() => {
+            step.restore_id().map(|id| (StagedRestore::AUTH_ACTION, id.to_string()))
+        }
         Some(Step::Begin(begin)) => {
             let replaces = if begin.replace { ", to replace all keys" } else { "" };
             Some(("restore begin", format!("backup of revision {}{replaces}", begin.revision)))

@@ -110,6 +110,18 @@ pub(crate) fn last_time_ms(
     Ok(last)
 }
 
+/// Returns whether the audit log has a record with this action and detail, whatever its outcome.
+pub(crate) fn contains(tables: &Tables, action: &str, detail: &str) -> Result<bool, StateError> {
+    for row in tables.rows(Table::Meta, RECORDS)? {
+        let (key, stored) = row?;
+        let record = decode(&key, &stored)?;
+        if record.action == action && record.detail == detail {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

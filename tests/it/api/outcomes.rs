@@ -1,5 +1,6 @@
 //! The replies of the HTTP API state what has happened, and their advice works.
 
+use aspen_model::{BackupCatalog, BackupTotals, RestoreId, RestoreStep, Revision};
 use serde_json::json;
 
 use crate::support::cluster::Cluster;
@@ -38,5 +39,31 @@ async fn watch_names_its_charset_and_asks_for_base64_at_a_binary_value() {
     assert!(watch.head.contains("text/event-stream; charset=utf-8"), "{watch:?}");
     for part in ["Köln", r#""code":"not_utf8""#, "encoding=base64", r#""details":{"revision":3}"#] {
         assert!(watch.body.contains(part), "{part}: {watch:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_that_reuses_its_id_commits_only_with_its_catalog() {
+    let cluster = Cluster::start(2, &[]).await;
+    let first = cluster.nodes[0].client();
+    let second = cluster.nodes[1].client();
+    let begin = |id| RestoreStep::begin(id, Revision(2), true);
+    for discard in [RestoreStep::abort(None), begin(RestoreId::random())] {
+        cluster.nodes[0].put("a", "kept");
+        let id = RestoreId::random();
+        let catalog =
+            RestoreStep::catalog(id, BackupCatalog { auth_enabled: true, ..BackupCatalog::default() });
+        for step in [begin(id), catalog.clone(), discard, begin(id)] {
+            first.restore_step(&step).await.unwrap();
+        }
+        let commit = RestoreStep::commit(id, BackupTotals::default());
+        let refused = second.restore_step(&commit).await.unwrap_err();
+        assert_eq!(refused.code(), "bad_restore", "{refused}");
+        assert_eq!(cluster.nodes[0].value("a").as_deref(), Some("kept"));
+
+        first.restore_step(&catalog).await.unwrap();
+        second.restore_step(&commit).await.unwrap();
+        assert!(second.restore_step(&commit).await.unwrap().replayed);
+        assert_eq!(cluster.nodes[0].value("a"), None);
     }
 }
