@@ -54,6 +54,9 @@ def valid_body_is_parsed(_context, response, case):
     """The node may refuse a body that matches its schema, but not for its structure."""
     if case.meta and case.meta.generation.mode.is_positive and response.status_code == 400:
         error = response.json()["error"]
+        if case.path == "/v3/auth/authenticate":
+            assert error.startswith("etcdserver: authentication"), f"the login was not parsed: {error}"
+            return
         # JSON Schema counts 1.0 as an integer, and cannot express that the node does not.
         is_parsed = error["code"] != "bad_json" or "invalid type: floating point" in error["message"]
         assert is_parsed, f"the schema allows a body that the node cannot parse: {error['message']}"

@@ -1,12 +1,13 @@
 #!/usr/bin/env bash
 # Tests the HTTP API against the OpenAPI description that the node serves. First tests/e2e/openapi/walk.py takes every
 # operation to a successful response. Then schemathesis sends generated requests, valid and invalid, from a fixed seed.
+# Last, generated_client.py uses a client that openapi-python-client has generated from the description.
 # The nodes run in a network namespace that has only loopback.
 #
 #   tests/e2e/openapi/run.sh              runs the test
 #   tests/e2e/openapi/run.sh --prepare    only installs what it needs
 #
-# schemathesis is installed in the target directory, in the version of tests/e2e/openapi/requirements.txt.
+# Both tools are installed in the target directory, in the versions of tests/e2e/openapi/requirements.txt.
 # ASPEN_BINARIES is a directory with aspen-node and aspen; without it they are built with the profile dev.
 # Exit code: 0 passed, 1 failed, 2 wrong arguments, 77 it cannot run here.
 set -euo pipefail
@@ -45,6 +46,13 @@ run_isolated() {
   # Restores come last: afterwards the node refuses most generated revisions and sessions as too old.
   schemathesis --config-file "$tests/schemathesis.toml" run "$description" --exclude-path /restore
   schemathesis --config-file "$tests/schemathesis.toml" run "$description" --include-path /restore
+
+  # The generated client enables authentication, so it gets a cluster of its own.
+  start_node 4 --bootstrap manual --http-token-file token
+  wait_for 60 "the start of node 4" is_listening 4
+  openapi-python-client generate --url "$description" --config "$tests/generator.yml" --fail-on-warning \
+    --meta none --output-path aspen_api
+  PYTHONPATH=$PYTHONPATH:$work python3 -u "$tests/generated_client.py" "http://$(http_addr 4)"
 }
 
 case "$*" in

@@ -20,6 +20,7 @@ CHECKS = [
     checks.response_schema_conformance,
 ]
 TIMEOUT_S = 40
+LOGIN = "POST /v3/auth/authenticate"
 AUTHORIZED = {"Authorization": f"Bearer {os.environ['OPENAPI_TOKEN']}"}
 
 
@@ -121,6 +122,8 @@ def nodes(api):
 
 def clients(api):
     token = api("POST /clients", {"name": "ci", "token": True, "rights": {"ranges": [["a", "c"]]}})["token"]
+    assert api(LOGIN, {"name": "ci", "password": token}, headers={})["token"] == token
+    api(LOGIN, {"name": "another", "password": token}, headers={}, status=400)
     api("POST /clients", {"name": "laptop"})
     assert len(api("GET /clients")["clients"]) == 2
     api("GET /clients", headers={"Authorization": f"Bearer {token}"}, status=403)
@@ -152,6 +155,9 @@ def probes_and_files(api):
 def token_and_cluster_id_are_checked_as_described(api):
     other_cluster = {**AUTHORIZED, "aspen-cluster-id": str(uuid.UUID(int=3))}
     for operation, described in api.operations().items():
+        # A login needs a body, and has already succeeded without a token.
+        if operation == LOGIN:
+            continue
         is_open = described.get("security") == []
         for headers, refusal in [({}, 401), (other_cluster, 421)]:
             api(operation, headers=headers, status=200 if is_open else refusal, **api.succeeded[operation])

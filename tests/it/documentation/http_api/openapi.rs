@@ -48,7 +48,8 @@ fn openapi_description_has_exactly_the_routes_of_the_router() {
     let mut node = Node::new(1, dir.path(), &[]);
     node.start_serving();
 
-    let mut paths = BTreeSet::new();
+    // Of etcd's routes, only the login is described.
+    let mut paths = BTreeSet::from(["/v3/auth/authenticate".to_owned()]);
     add_routed_paths(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/api"), &mut paths);
     let mut routed = BTreeSet::new();
     for path in &paths {
