@@ -282,10 +282,10 @@ async fn serve_socket(stream: Accepted, mut known: Connection, server: &Server) 
 
 async fn serve_tls(stream: TcpStream, tls: &Tls, known: Connection, server: &Server) {
     let Ok(addr) = stream.peer_addr() else { return };
-    let handshake = tokio::time::timeout(header_timeout(&known), Box::pin(tls.accept(stream)));
+    let handshake = Box::pin(tls.accept(stream, header_timeout(&known)));
     let (stream, certificate) = match unless(&server.shutdown, handshake).await {
-        Some(Ok(Ok(accepted))) => accepted,
-        Some(Ok(Err(error))) if error.kind() == io::ErrorKind::InvalidData => {
+        Some(Ok(accepted)) => accepted,
+        Some(Err(error)) if error.kind() == io::ErrorKind::InvalidData => {
             let mut failed = server.failed_handshakes.lock().unwrap_or_else(PoisonError::into_inner);
             if let Some(count) = failed.note(Instant::now()) {
                 tracing::warn!(count, "a TLS handshake with {addr} failed: {error}");

@@ -5,6 +5,7 @@
 //! one. An expired certificate does not stop the node from starting, because the cluster may need the node's vote.
 
 pub(crate) mod expiry;
+mod handshakes;
 pub(crate) mod issued;
 mod summary;
 mod usability;
@@ -22,11 +23,13 @@ use rustls::{CertificateError, ServerConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
+use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use x509_parser::certificate::Validity;
 
 use self::expiry::{CLIENT_CHECK_INTERVAL_MS, CertificateRole, ExpiringClients, Expiry};
+use self::handshakes::Handshakes;
 use self::issued::IssuedCertificate;
 use self::summary::{Summary, quotable};
 use crate::HTTP_HEADER_MAX_BYTES;
@@ -70,6 +73,7 @@ struct Inner {
     source: TlsSource,
     in_force: watch::Sender<Loaded>,
     clients: Mutex<ExpiringClients>,
+    handshakes: Handshakes,
 }
 
 struct Loaded {
@@ -113,7 +117,12 @@ impl Tls {
     /// If one of the files cannot be used.
     pub fn load(source: TlsSource) -> Result<Self, TlsFileError> {
         let in_force = watch::Sender::new(Loaded::read(&source)?);
-        Ok(Self(Arc::new(Inner { source, in_force, clients: Mutex::default() })))
+        Ok(Self(Arc::new(Inner {
+            source,
+            in_force,
+            clients: Mutex::default(),
+            handshakes: Handshakes::new(),
+        })))
     }
 
     /// Returns the certificates that have expired, or are about to. Those from the node's TLS files come first, then
@@ -217,29 +226,17 @@ impl Tls {
     }
 
     /// Performs the TLS handshake, and returns the stream and the client's certificate, if any. A client that sends plain HTTP
-    /// gets an HTTP error response. The caller must apply a timeout.
+    /// gets an HTTP error response. The client may take the time `allowed`.
     pub(crate) async fn accept(
         &self,
         mut stream: TcpStream,
+        allowed: Duration,
     ) -> io::Result<(TlsStream<TcpStream>, Option<ClientCertificate>)> {
-        let mut first = [0];
-        if stream.peek(&mut first).await? == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        if first != [HANDSHAKE] {
-            refuse_plain(&mut stream).await?;
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "the client does not use TLS"));
-        }
+        let began = Instant::now();
+        timeout(allowed, await_handshake(&mut stream)).await??;
         let acceptor = self.0.in_force.borrow().acceptor.clone();
-        let stream = match acceptor.accept(stream).into_fallible().await {
-            Ok(stream) => stream,
-            Err((error, mut stream)) => {
-                linger(&mut stream).await.ok();
-                return Err(readable(error));
-            }
-        };
-        let certificate = stream.get_ref().1.peer_certificates().and_then(ClientCertificate::of);
-        Ok((stream, certificate))
+        let remaining = allowed.saturating_sub(began.elapsed());
+        self.0.handshakes.run(remaining, Box::pin(shake_hands(acceptor, stream))).await
     }
 
     /// Waits until a client's certificate has expired or the current CAs no longer accept it, and returns the reason. Each
@@ -252,7 +249,7 @@ impl Tls {
             if let Err(refusal) = self.check_client(&*verifier, certificate) {
                 return readable(io::Error::other(refusal));
             }
-            tokio::time::timeout(interval, in_force.changed()).await.ok();
+            timeout(interval, in_force.changed()).await.ok();
         }
     }
 
@@ -273,6 +270,34 @@ impl Tls {
         }
         Ok(())
     }
+}
+
+/// Waits for the client's first byte, and refuses the client unless that byte begins a TLS handshake.
+async fn await_handshake(stream: &mut TcpStream) -> io::Result<()> {
+    let mut first = [0];
+    if stream.peek(&mut first).await? == 0 {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    if first != [HANDSHAKE] {
+        refuse_plain(stream).await?;
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "the client does not use TLS"));
+    }
+    Ok(())
+}
+
+async fn shake_hands(
+    acceptor: TlsAcceptor,
+    stream: TcpStream,
+) -> io::Result<(TlsStream<TcpStream>, Option<ClientCertificate>)> {
+    let stream = match acceptor.accept(stream).into_fallible().await {
+        Ok(stream) => stream,
+        Err((error, mut stream)) => {
+            linger(&mut stream).await.ok();
+            return Err(readable(error));
+        }
+    };
+    let certificate = stream.get_ref().1.peer_certificates().and_then(ClientCertificate::of);
+    Ok((stream, certificate))
 }
 
 /// If `error` wraps an error from Aspen's certificate verifier, returns that inner error. rustls would print it in `Debug`

@@ -2,6 +2,7 @@
 
 mod fleet;
 mod frames;
+mod handshakes;
 mod health;
 mod remote;
 
