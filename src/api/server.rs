@@ -6,8 +6,8 @@
 //!
 //! - The number of connections is limited; see [`connection`].
 //! - A request's head (its request line and headers) may take at most `HTTP_HEADER_MAX_BYTES`.
-//! - On HTTP/1.1, the head must arrive within [`limits::HTTP_HEADER_TIMEOUT_MS`]. This timeout also limits a connection's idle
-//!   time, until one of its requests is authorized.
+//! - On HTTP/1.1, the head must arrive within [`limits::HTTP_HEADER_TIMEOUT_MS`]. Until one of a connection's requests
+//!   is authorized, a response closes it; see [`unauthenticated`].
 //! - Once a request is authorized, its connection may idle indefinitely, as long as the client answers TCP's keep-alive probes.
 //! - [`limits::HTTP_REQUEST_TIMEOUT_MS`] limits each wait for more of a request's body, and then the work on the request. Locks,
 //!   elections and defragmentation may take longer.
@@ -33,12 +33,14 @@ pub(crate) mod peer_uid;
 #[cfg(test)]
 mod tests;
 pub(crate) mod tls;
+mod unauthenticated;
 mod write_coalescing;
 mod write_timeout;
 
+use std::convert::Infallible;
 use std::io::{self, Cursor};
 use std::pin::pin;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -67,6 +69,7 @@ use self::known_sources::Origin;
 use self::listeners::{Accepted, ClientListener};
 use self::peer_uid::SocketOwner;
 use self::tls::Tls;
+use self::unauthenticated::{ResponseLimit, expiry};
 use self::write_coalescing::CoalescingStream;
 use self::write_timeout::WriteTimeout;
 use super::{Api, HTTP_HEADER_MAX_BYTES};
@@ -87,10 +90,6 @@ const TCP_KEEPALIVE_INTERVAL_MS: u64 = 30_000;
 /// a small reply would wait behind those bytes, and a slow client would seem to read nothing until a third of them were sent.
 #[cfg(target_os = "linux")]
 const TCP_UNSENT_MAX_BYTES: u32 = 128 * 1024;
-
-/// An HTTP/2 connection is closed after this many responses if none of its requests was authorized. Such a client might send
-/// requests without ever reading the responses.
-const UNAUTHENTICATED_ANSWERS_MAX_COUNT: usize = 4_096;
 
 /// The bytes with which a client begins every HTTP/2 connection. This module reads all of them before it passes the connection
 /// to hyper, so that the wait for them has a timeout.
@@ -341,20 +340,21 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
     let of_connection = known.clone();
     // Cancelling this token closes the connection gracefully, as a shutdown of the node does.
     let ending = shutdown.child_token();
-    let unauthenticated = Arc::new((AtomicUsize::new(0), ending.clone()));
+    let limit = Arc::new(ResponseLimit {
+        connection: known.clone(),
+        is_http2,
+        count: AtomicUsize::new(0),
+        ending: ending.clone(),
+    });
     let service = service_fn(move |request: Request<Incoming>| {
         let answer = api.clone().answer(of_connection.clone(), request.map(Body::new));
-        let counted = (!of_connection.authenticated.is_cancelled())
-            .then(|| (of_connection.clone(), unauthenticated.clone()));
-        let count = move |_: &_| {
-            if let Some((known, counter)) = counted
-                && !known.authenticated.is_cancelled()
-                && counter.0.fetch_add(1, Ordering::Relaxed) >= UNAUTHENTICATED_ANSWERS_MAX_COUNT
-            {
-                counter.1.cancel();
+        let limit = (!of_connection.authenticated.is_cancelled()).then(|| limit.clone());
+        answer.map(move |mut response| {
+            if let Some(limit) = limit {
+                limit.apply(response.headers_mut());
             }
-        };
-        answer.inspect(count).never_error()
+            Ok::<_, Infallible>(response)
+        })
     });
     let write = WriteTimeout::new(write, known.clone());
     if !is_http2 {
@@ -381,39 +381,10 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
         // The order of the branches matters. `expiry` is first, so that it is polled before Tokio's cooperative budget can run
         // out. The connection is last, so that it sends the responses that the calls have just produced.
         biased;
-        () = expiry(&known, &ending) => tracing::debug!("closed an HTTP/2 connection that sent no authorized request"),
+        () = expiry(&known, header_timeout, &ending) => {}
         () = running_calls => {}
         () = finish(connection, &ending) => {}
     }
-}
-
-/// Enforces the time limit within which an HTTP/2 connection must authenticate. Returns only if the caller must drop the
-/// connection. That is the case if the time is up and the connection may not stay open while idle (see `Connection::try_keep`).
-///
-/// In two cases, this function instead closes the connection gracefully by cancelling `ending`, and never returns:
-///
-/// - The connection may not stay open, but a login was in progress when the time was up.
-/// - The connection could stay open, but it exceeds the node's connection limit.
-async fn expiry(known: &Connection, ending: &CancellationToken) {
-    tokio::time::sleep(header_timeout(known)).await;
-    // Extend the timeout while a health call, such as a load balancer's watch, is in progress. Such a call needs no token, so it
-    // never authenticates its connection.
-    while !known.is_for_probe && known.has_health_call() && !known.try_keep() {
-        tokio::time::sleep(header_timeout(known)).await;
-    }
-    let is_logging_in = known.login.available_permits() == 0;
-    // Wait for the login that is in progress, if there is one. The semaphore is fair, so a later login cannot prolong this wait.
-    drop(known.login.acquire().await);
-    let is_kept = known.try_keep();
-    if !is_kept && !is_logging_in {
-        return;
-    }
-    // Close the connection gracefully if it may not idle or exceeds the connection limit. The calls that it has already sent are
-    // still answered.
-    if !is_kept || known.is_for_probe {
-        ending.cancel();
-    }
-    std::future::pending::<()>().await;
 }
 
 /// Serves a connection until it ends. After `shutdown`, its requests get [`limits::STOP_TIMEOUT_MS`] to finish.

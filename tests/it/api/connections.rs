@@ -304,8 +304,9 @@ fn only_an_authorized_http1_connection_may_idle_and_a_slow_head_never() {
     assert_gets(&mut idle, TOKEN, "/health");
     assert_gets(&mut slow, TOKEN, "/health");
     slow.write_all(b"GET /health HTTP/1.1\r\nho").unwrap();
-    assert_gets(&mut anonymous, "", "/livez");
-    // Their timeouts began after `idle` fell silent.
+    anonymous.write_all(b"GET /livez HTTP/1.1\r\nhost: localhost\r\n\r\n").unwrap();
+    read_until(&mut anonymous, "Connection: close");
+    // The timeout of `slow` began after `idle` fell silent.
     for mut closed in [slow, anonymous] {
         closed.read_to_end(&mut Vec::new()).expect("the node closes the connection in time");
     }

@@ -87,6 +87,17 @@ impl Client {
 
     /// Sends what is buffered, and returns the next frame, which must not be a GOAWAY.
     pub async fn receive(&mut self) -> Frame {
+        let frame = self.receive_any().await;
+        assert_ne!(frame.kind, GOAWAY, "the node ends the connection: {}", frame.payload.escape_ascii());
+        frame
+    }
+
+    /// Waits until the node announces that it will close the connection.
+    pub async fn await_goaway(&mut self) {
+        while self.receive_any().await.kind != GOAWAY {}
+    }
+
+    async fn receive_any(&mut self) -> Frame {
         self.flush().await;
         let mut head = [0; 9];
         let read = tokio::time::timeout(PATIENCE, self.io.read_exact(&mut head)).await;
@@ -94,7 +105,6 @@ impl Client {
         let [a, b, c, kind, flags, stream @ ..] = head;
         let mut payload = vec![0; u32::from_be_bytes([0, a, b, c]) as usize];
         self.io.read_exact(&mut payload).await.unwrap();
-        assert_ne!(kind, GOAWAY, "the node ends the connection: {}", payload.escape_ascii());
         Frame { kind, flags, stream: u32::from_be_bytes(stream), payload }
     }
 

@@ -56,3 +56,20 @@ async fn health_watch_without_a_token_outlasts_silent_connections() {
     client.send(DATA, END_STREAM, check, &framed(b"")).await;
     assert_eq!(client.body_of(check).await, framed(b"\x08\x01"), "{}", node.log());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn probe_that_crosses_the_close_of_an_idle_connection_is_answered() {
+    let Some(hosts) = Hosts::make(2, "probe_that_crosses_the_close_of_an_idle_connection_is_answered") else {
+        return;
+    };
+    let dir = hosts.dir();
+    let (_node, addr) = serving(&hosts, dir.path());
+    let socket = hosts[1].within(|| connect(addr));
+    socket.set_nonblocking(true).unwrap();
+    let mut client = Client::over(tokio::net::TcpStream::from_std(socket).unwrap()).await;
+    client.await_goaway().await;
+    let check =
+        client.open("a", "/grpc.health.v1.Health/Check", &[("content-type", "application/grpc")]).await;
+    client.send(DATA, END_STREAM, check, &framed(b"")).await;
+    assert_eq!(client.body_of(check).await, framed(b"\x08\x01"));
+}
