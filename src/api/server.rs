@@ -4,7 +4,7 @@
 //!
 //! These limits apply to a slow or unresponsive client, from the first byte to the last:
 //!
-//! - The number of connections is limited; see [`connection`].
+//! - The number of connections is limited; see [`connection`] and [`backoff`].
 //! - A request's head (its request line and headers) may take at most `HTTP_HEADER_MAX_BYTES`.
 //! - On HTTP/1.1, the head must arrive within [`limits::HTTP_HEADER_TIMEOUT_MS`]. Until one of a connection's requests
 //!   is authorized, a response closes it; see [`unauthenticated`].
@@ -21,6 +21,7 @@
 //! Input that is not HTTP gets status 400 without a body, and its connection is closed.
 
 mod authority;
+mod backoff;
 mod calls;
 pub(crate) mod connection;
 mod frames;
@@ -61,9 +62,10 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
+use self::backoff::Backoff;
 use self::calls::Calls;
 use self::connection::{
-    Channel, Connection, ConnectionSlot, ConnectionSlots, HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT,
+    Channel, Connection, ConnectionSlot, ConnectionSlots, HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT, LimitsHit,
 };
 use self::known_sources::Origin;
 use self::listeners::{Accepted, ClientListener};
@@ -118,6 +120,7 @@ impl ClientPort {
 struct Server {
     api: Api,
     tls: Option<Tls>,
+    backoff: Backoff,
     failed_handshakes: Mutex<LogThrottle>,
     withdrawn_certificates: Mutex<LogThrottle>,
     shutdown: CancellationToken,
@@ -137,14 +140,14 @@ pub fn serve(
         let server = Arc::new(Server {
             api,
             tls,
+            backoff: Backoff::new(),
             failed_handshakes: Mutex::default(),
             withdrawn_certificates: Mutex::default(),
             shutdown,
         });
         let max_count = server.api.shared.connections_max_count();
         let mut slots = ConnectionSlots::new(max_count);
-        let mut closed = LogThrottle::default();
-        let mut full = LogThrottle::default();
+        let mut limits_hit = LimitsHit::default();
         let connections = TaskTracker::new();
         let mut incoming = futures::stream::select_all(listeners.into_iter().map(ClientListener::incoming));
         loop {
@@ -168,26 +171,31 @@ pub fn serve(
             };
             let charge = server.api.charge_connection();
             let slot = if charge.is_some() { slots.admit(addr) } else { Some(slots.admit_for_probe()) };
-            if let Some(slot) = slot {
-                if let ConnectionSlot::ForProbe(_) = slot
-                    && let Some(count) = full.note(Instant::now())
-                {
+            let Some(slot) = slot else {
+                let limit = format!(
+                    "{HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT} unauthenticated connections from one address"
+                );
+                if limits_hit.is_new(&limit) {
                     tracing::warn!(
-                        "connection limit reached ({}): {count} new connections were served only briefly, the last one from {addr}",
-                        if charge.is_some() {
-                            slots.limit_reached(addr)
-                        } else {
-                            "no memory for more".to_owned()
-                        }
+                        "connection limit reached ({limit}): new connections from such an address are closed, the first one from {addr}"
                     );
                 }
-                let served = serve_in(slot, slots.origin(addr), stream, server.clone());
-                connections.spawn(served.map(move |()| drop(charge)));
-            } else if let Some(count) = closed.note(Instant::now()) {
-                tracing::warn!(
-                    "connection limit reached ({HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT} unauthenticated connections from one address): {count} new connections were closed, the last one from {addr}"
-                );
+                continue;
+            };
+            if let ConnectionSlot::ForProbe(_) = slot {
+                let limit = if charge.is_some() {
+                    slots.limit_reached(addr)
+                } else {
+                    "no memory for more".to_owned()
+                };
+                if limits_hit.is_new(&limit) {
+                    tracing::warn!(
+                        "connection limit reached ({limit}): new connections are refused or served only briefly, the first one from {addr}. Connect fewer clients, or give the node more memory or open files"
+                    );
+                }
             }
+            let served = serve_in(slot, slots.origin(addr), stream, server.clone());
+            connections.spawn(served.map(move |()| drop(charge)));
         }
         drop((incoming, tunneled));
         connections.close();
@@ -251,6 +259,7 @@ async fn serve_in(slot: ConnectionSlot, origin: Option<Origin>, stream: Accepted
             drop(slot);
         }
         ConnectionSlot::ForProbe(given_up) => {
+            let _frees_its_slot = given_up.clone().drop_guard();
             let mut known = Connection::new(caller, None, true);
             known.origin = origin;
             let operator_slot = known.operator_slot.clone();
@@ -334,8 +343,15 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
     let is_for_probe = known.is_for_probe;
     let header_timeout = header_timeout(&known);
     let first = unless(shutdown, tokio::time::timeout(header_timeout, first_bytes(&mut read))).await;
-    let Some(Ok(Ok(first))) = first else { return };
+    let Some(Ok(Ok(mut first))) = first else { return };
     let is_http2 = first.starts_with(&HTTP2_PREFACE);
+    let mut beyond_limit = None;
+    if is_http2 && is_for_probe {
+        beyond_limit = server.backoff.admit(known.source(), &mut read, &mut first).await;
+        if beyond_limit.is_none() {
+            return;
+        }
+    }
     let read = Cursor::new(first).chain(read);
     let of_connection = known.clone();
     // Cancelling this token closes the connection gracefully, as a shutdown of the node does.
@@ -384,6 +400,11 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
         () = expiry(&known, header_timeout, &ending) => {}
         () = running_calls => {}
         () = finish(connection, &ending) => {}
+    }
+    if let Some(admitted) = &mut beyond_limit
+        && !ending.is_cancelled()
+    {
+        admitted.note_closed_by_client();
     }
 }
 

@@ -16,10 +16,11 @@
 //! - Only the newest `HTTP_PROBES_MAX_COUNT` of these brief connections stay open, because a probe sends its request at once. A
 //!   few more may stay open until an operator's request on them, such as a backup, is answered.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
 
 use aspen_model::PublicKey;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -45,6 +46,9 @@ const _: () = assert!(HTTP_UNAUTHENTICATED_OF_SOURCE_MAX_COUNT * 8 <= HTTP_UNAUT
 /// Number of concurrent gRPC health calls that are reserved for each connection: enough for one watch and one check.
 const OWN_HEALTH_CALLS_MAX_COUNT: usize = 2;
 
+/// A limit is logged again if no connection has hit it for this long. gRPC clients retry about every two minutes.
+const LIMIT_LOG_QUIET_MS: u64 = 300_000;
+
 const THIS_MACHINE: Source = Source::Ip(IpAddr::V4(Ipv4Addr::LOCALHOST));
 
 /// Counts the node's client connections against their limits. Each admitted connection holds a slot until it closes.
@@ -54,7 +58,7 @@ pub(crate) struct ConnectionSlots {
     unauthenticated: ConnectionLimit,
     known: Arc<KnownSources>,
     /// The cancellation tokens of the connections that got no slot and are served only briefly, the oldest first. Cancelling a
-    /// token closes its connection.
+    /// token closes its connection, and a connection that ends cancels its token.
     probes: VecDeque<CancellationToken>,
 }
 
@@ -66,6 +70,18 @@ pub(crate) enum ConnectionSlot {
     /// The connection limit is reached. The connection is served only briefly, which is enough for a health probe. Cancelling
     /// this token closes it.
     ForProbe(CancellationToken),
+}
+
+/// When each of the few connection limits was last hit. The log names a limit once, however long clients retry.
+#[derive(Default)]
+pub(super) struct LimitsHit(HashMap<String, Instant>);
+
+impl LimitsHit {
+    /// Records that a connection has hit `limit`, and returns whether to log that.
+    pub(super) fn is_new(&mut self, limit: &str) -> bool {
+        let previous = self.0.insert(limit.to_owned(), Instant::now());
+        previous.is_none_or(|at| at.elapsed() >= Duration::from_millis(LIMIT_LOG_QUIET_MS))
+    }
 }
 
 /// How a connection reaches the node.
@@ -187,6 +203,7 @@ impl ConnectionSlots {
     }
 
     pub(crate) fn admit_for_probe(&mut self) -> ConnectionSlot {
+        self.probes.retain(|probe| !probe.is_cancelled());
         if self.probes.len() == HTTP_PROBES_MAX_COUNT
             && let Some(oldest) = self.probes.pop_front()
         {
@@ -229,6 +246,11 @@ impl Connection {
     /// Whether the connection comes from another machine, and none of its requests was authorized yet.
     pub(crate) fn is_unauthenticated(&self) -> bool {
         self.unauthenticated.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+    }
+
+    /// Returns the address under which the limits count this connection's socket.
+    pub(super) fn source(&self) -> Source {
+        self.origin.as_ref().map_or(THIS_MACHINE, |origin| origin.source)
     }
 
     pub(crate) fn has_health_call(&self) -> bool {
@@ -351,5 +373,8 @@ mod tests {
         let newest = probe();
         assert!(first.is_cancelled() && !newest.is_cancelled());
         assert!(others.iter().all(|other| !other.is_cancelled()));
+        newest.cancel();
+        probe();
+        assert!(!others[0].is_cancelled(), "a connection that has ended leaves its slot to the next");
     }
 }

@@ -1,5 +1,6 @@
 //! The connections of ordinary clients stay open and are served.
 
+mod backoff;
 mod fleet;
 mod frames;
 mod handshakes;
