@@ -1,9 +1,13 @@
 // Command fleet starts many etcd clients at once. Each logs in, puts a key and gets it, with no retries but the library's.
 // The first error ends the program. Otherwise it prints one line, and keeps its connections until it is killed.
+// With -lease, a single client keeps a lease instead, and prints a line for each renewal.
 package main
 
 import (
 	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
 	"flag"
 	"fmt"
 	"log"
@@ -29,6 +33,8 @@ func main() {
 	endpoints := flag.String("endpoints", "", "the URLs of the nodes, separated by commas")
 	source := flag.String("source", "", "the IP address that all clients connect from")
 	user := flag.String("user", "", "the user, whose password is in FLEET_PASSWORD")
+	caFile := flag.String("cacert", "", "the file of the CA, if the nodes serve TLS")
+	leaseSeconds := flag.Int64("lease", 0, "the TTL of the lease to keep, in seconds")
 	flag.Parse()
 
 	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(*source)}}
@@ -41,6 +47,12 @@ func main() {
 		Password:    os.Getenv("FLEET_PASSWORD"),
 		DialTimeout: loginTimeout,
 		DialOptions: []grpc.DialOption{grpc.WithContextDialer(dial)},
+	}
+	if *caFile != "" {
+		config.TLS = trusting(*caFile)
+	}
+	if *leaseSeconds > 0 {
+		log.Fatalf("cannot keep the lease: %v", keepLease(config, *leaseSeconds))
 	}
 	served := make(chan time.Duration, *count)
 	for number := 0; number < *count; number++ {
@@ -75,4 +87,36 @@ func runClient(config clientv3.Config, number int, served chan<- time.Duration) 
 		log.Fatalf("client %d put %q, but got %v", number, value, reply.Kvs)
 	}
 	served <- time.Since(began)
+}
+
+func trusting(caFile string) *tls.Config {
+	pem, err := os.ReadFile(caFile)
+	if err != nil {
+		log.Fatalf("cannot read the CA: %v", err)
+	}
+	roots := x509.NewCertPool()
+	if !roots.AppendCertsFromPEM(pem) {
+		log.Fatalf("%s has no certificate", caFile)
+	}
+	return &tls.Config{RootCAs: roots}
+}
+
+// keepLease returns only if the client does not get the lease, or loses it.
+func keepLease(config clientv3.Config, seconds int64) error {
+	client, err := clientv3.New(config)
+	if err != nil {
+		return err
+	}
+	lease, err := client.Grant(context.Background(), seconds)
+	if err != nil {
+		return err
+	}
+	renewals, err := client.KeepAlive(context.Background(), lease.ID)
+	if err != nil {
+		return err
+	}
+	for range renewals {
+		fmt.Println("renewed")
+	}
+	return errors.New("it has expired, or no renewal was answered in time")
 }

@@ -1,11 +1,15 @@
 #!/usr/bin/env bash
-# A fleet of etcd's Go clients behind one address connects to three nodes and logs in with a password, all at once. Each
-# client then puts and gets a key, and keeps a connection to every node. Meanwhile another address floods the nodes with
-# connections on which it sends nothing.
+# A fleet of etcd's Go clients connects to three nodes, all at once. Each client then puts and gets a key.
 #
-#   tests/e2e/fleet/run.sh [--clients N]    [default: 2000]
+#   crowd     The clients connect to the leader over TLS, with RSA certificates. The term must stay, and a connected
+#             client must keep a lease of 5 s.
+#   logins    The clients share one address, log in with a password, and keep a connection to every node. Meanwhile
+#             another address floods the nodes with connections on which it sends nothing.
 #
-# Needs root or user namespaces, and Debian's apt: Go and the client 3.5 of Debian 13 are unpacked in the target directory.
+#   tests/e2e/fleet/run.sh [crowd | logins] [--clients N]    [default: both, with 2000 clients]
+#   tests/e2e/fleet/run.sh crowd --store etcd [--clients N]  runs the etcd on the PATH, for comparison
+#
+# Needs root or user namespaces, and apt: Go and the client 3.5 of Debian 13 are unpacked in the target directory.
 # ASPEN_BINARIES is a directory with aspen-node and aspen; without it they are built with the profile release.
 # Exit code: 0 passed, 1 failed, 2 wrong arguments, 77 the test cannot run here.
 set -euo pipefail
@@ -21,12 +25,15 @@ GO_PACKAGES=(
   golang-github-{coreos-go-semver,coreos-go-systemd,gogo-protobuf,golang-protobuf-1-5}-dev
 )
 
-if [[ ! $* =~ ^(|--check|--prepare|--clients\ [1-9][0-9]*)$ ]]; then
-  echo "usage: tests/e2e/fleet/run.sh [--clients N | --check | --prepare]" >&2
+usage='^( --check| --prepare|( crowd| crowd --store (aspen|etcd)| logins)?( --clients ([1-9][0-9]*))?)$'
+if [[ ! ${*:+ $*} =~ $usage ]]; then
+  echo "usage: tests/e2e/fleet/run.sh [crowd [--store aspen|etcd] | logins] [--clients N] | --check | --prepare" >&2
   exit 2
 fi
-clients="${2:-2000}"
-require install_missing python3:python3 ip:iproute2 unshare:util-linux
+store="${BASH_REMATCH[3]:-aspen}"
+clients="${BASH_REMATCH[5]:-2000}"
+require install_missing python3:python3 ip:iproute2 unshare:util-linux openssl:openssl
+[[ $store != etcd ]] || require install_missing etcd:etcd-server
 require isolated true
 # A node leaves a quarter of its connections to the spare ones of one address, after those that it reserves.
 open_files=$((4 * clients + 4000))
@@ -45,4 +52,5 @@ echo 'module fleet' >"$tools/usr/share/gocode/src/fleet/go.mod"
 env -i "GOROOT=$tools/usr/lib/go-$GO_VERSION" "GOPATH=$tools/usr/share/gocode" "GOCACHE=$tools/cache" GO111MODULE=off \
   CGO_ENABLED=0 "$tools/usr/lib/go-$GO_VERSION/bin/go" build -o "$tools/fleet" fleet
 find_release_binaries
-run_scenario tests/e2e/fleet/run.py "$tools/fleet" "$clients"
+[[ ${1:-} == logins ]] || run_scenario tests/e2e/fleet/crowd.py "$tools/fleet" "$clients" "$store"
+[[ ${1:-} == crowd ]] || run_scenario tests/e2e/fleet/logins.py "$tools/fleet" "$clients"

@@ -1,4 +1,4 @@
-"""The scenario of tests/e2e/fleet/run.sh."""
+"""The scenario `logins` of tests/e2e/fleet/run.sh."""
 
 import os
 import secrets
