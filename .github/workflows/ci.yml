@@ -111,6 +111,9 @@ jobs:
         with:
           init-shell: none
           post-cleanup: none
+      # Only Debian's apt finds the packages that this suite unpacks. Its check for namespaces needs the privileges.
+      - if: matrix.command == 'tests/e2e/fleet/run.sh'
+        run: docker run --rm --privileged --volume "$PWD:/aspen" debian:12 /aspen/tests/e2e/fleet/run.sh --prepare
       - run: sudo --preserve-env=CI,CARGO_HOME,RUSTUP_HOME,CARGO_INCREMENTAL env "HOME=$HOME" "PATH=$PATH" ${{ matrix.command }}
 
   advisories:

@@ -38,7 +38,11 @@ install_quietly() {
 unpack_debian() (
   # shellcheck disable=SC2016 # apt expands it.
   mirror="$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sed -n 1p)"
-  [[ -n $mirror ]] && mkdir -p "$2" && cd "$2" && mkdir -p apt/lists/partial || exit
+  if [[ -z $mirror ]]; then
+    echo "cannot download Debian's packages: apt knows no mirror of Debian. Run this on Debian, after apt-get update" >&2
+    exit 2
+  fi
+  mkdir -p "$2" && cd "$2" && mkdir -p apt/lists/partial || exit
   trap 'rm -rf apt ./*.deb' EXIT
   echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg target=Packages] $mirror $1 main" >apt/sources.list
   apt=(apt-get -qq -o "Dir::Etc::SourceList=$PWD/apt/sources.list" -o "Dir::Etc::SourceParts=$PWD/apt/none"

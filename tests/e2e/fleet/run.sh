@@ -9,7 +9,7 @@
 #   tests/e2e/fleet/run.sh [crowd | logins] [--clients N]    [default: both, with 2000 clients]
 #   tests/e2e/fleet/run.sh crowd --store etcd [--clients N]  runs the etcd on the PATH, for comparison
 #
-# Needs root or user namespaces, and apt: Go and the client 3.5 of Debian 13 are unpacked in the target directory.
+# Needs root or user namespaces, and Debian's apt: Go and the client 3.5 of Debian 13 are unpacked in the target directory.
 # ASPEN_BINARIES is a directory with aspen-node and aspen; without it they are built with the profile release.
 # Exit code: 0 passed, 1 failed, 2 wrong arguments, 77 the test cannot run here.
 set -euo pipefail
