@@ -8,6 +8,7 @@ mod auth;
 mod calls;
 mod client_addr;
 mod cluster;
+mod cut_off;
 mod election;
 mod ended_login;
 mod framing;

@@ -57,7 +57,8 @@ impl Refusal {
         Self::Kv(KvError::Stopping { reason: "shutdown was requested".to_owned() })
     }
 
-    /// The error for a call on a connection that exceeds the node's connection limit. The client retries on another member.
+    /// The error for a call that has not begun, because the node is cut off or at its connection limit. The client
+    /// retries on another member.
     pub(crate) fn no_connection(reason: String) -> Self {
         Self::Status(with_reason(Status::unavailable(NO_CONNECTION), reason))
     }

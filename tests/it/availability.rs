@@ -1,5 +1,6 @@
 //! A cluster serves its clients while members die, fall behind or have a wrong clock.
 
 pub mod clock_jumps;
+mod cut_off;
 mod failover;
 pub mod lagging_member;

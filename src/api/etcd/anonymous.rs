@@ -21,7 +21,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::framing::unframe;
 use super::method::{Answered, Handler, Method};
 use super::outgoing::{Outgoing, grpc_response};
-use super::{Credentials, Etcd, calls, gateway};
+use super::{Credentials, Etcd, calls, cut_off, gateway};
 use crate::admission::body::{drain_refused, read_more};
 use crate::admission::open::Priority;
 use crate::admission::output::held;
@@ -58,6 +58,9 @@ pub(super) async fn grpc(
                 let _held_until_the_end = &slot;
             });
             return Ok(responses.boxed());
+        }
+        if etcd.is_cut_off() {
+            cut_off::admit(&etcd, method, &sender, message.clone()).await?;
         }
         let Answered::Whole(answer, _) = calls::call(&etcd, method, &sender, message).await? else {
             panic!("a method without credentials returned keys");

@@ -13,7 +13,7 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use futures::{StreamExt, stream};
+use futures::{FutureExt, StreamExt, stream};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
 use tonic::Status;
@@ -22,7 +22,7 @@ use super::framing::{framed_bytes, framed_max_bytes, unframe};
 use super::long_reply::{self, Chunks};
 use super::method::{Answered, Method, Streaming, begin};
 use super::outgoing::{grpc_response, trailers};
-use super::{Credentials, Etcd, calls, messages_in};
+use super::{Credentials, Etcd, calls, cut_off, messages_in};
 use crate::admission::body::RawBody;
 use crate::admission::output;
 use crate::admission::sending::Streamed;
@@ -48,6 +48,9 @@ pub(super) async fn unary(
         let _waiting = (method.kind == Kind::Waits)
             .then(|| held.leave_queue(&etcd, sender, message.len()))
             .transpose()?;
+        if etcd.is_cut_off() {
+            cut_off::admit(&etcd, method, sender, message.clone()).boxed().await?;
+        }
         calls::call(&etcd, method, sender, message).await
     };
     let (body, share) = match answered.await {
@@ -102,12 +105,18 @@ pub(super) async fn streaming(
     sender: &Credentials,
     request: Request,
 ) -> Response {
+    let is_snapshot = method.response.ends_with("SnapshotResponse");
+    // A snapshot that has begun needs no leader any more, and a watch checks for a leader between its responses.
+    let ends_when_cut_off = sender.needs_leader && !is_snapshot && method.kind != Kind::Watches;
     // The `Streamed` extension lets the node reset a stalled stream, to free memory that watches need. Do not set it on a
     // snapshot stream, which holds none of that memory and has its own timeout.
-    let streamed = (!method.response.ends_with("SnapshotResponse")).then_some(Extension(Streamed::Messages));
+    let streamed = (!is_snapshot).then_some(Extension(Streamed::Messages));
     let requests = messages_in::messages(etcd.clone(), sender.clone(), request.into_body());
     let requests = requests.map(move |message| calls::check_stream_message(&method, message?)).boxed();
-    match begin(etcd.clone(), sender, requests, call).await {
+    let beginning = begin(etcd.clone(), sender, requests, call).boxed();
+    let begun =
+        if ends_when_cut_off { cut_off::while_in_contact(&etcd, beginning).await } else { beginning.await };
+    match begun {
         Ok(responses) => (streamed, grpc_response(&etcd, responses)).into_response(),
         Err(refusal) => refused(refusal),
     }

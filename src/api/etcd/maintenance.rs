@@ -23,12 +23,14 @@ use crate::refusal::Refusal;
 pub(super) async fn status(etcd: Etcd, _: Caller, _: StatusRequest) -> Result<StatusResponse, Refusal> {
     let status = etcd.api.cluster.status();
     let bytes = i64::try_from(etcd.service()?.replica.reader().last_file_bytes()).unwrap_or(i64::MAX);
+    // Raft remembers its last leader, which may be this node, long after it has lost contact.
+    let has_leader = etcd.service()?.replica.has_leader();
     Ok(StatusResponse {
         header: etcd.header(status.revision)?,
         version: ETCD_VERSION.to_owned(),
         db_size: bytes,
         db_size_in_use: bytes,
-        leader: status.leader.map_or(0, |leader| leader.0),
+        leader: status.leader.filter(|_| has_leader).map_or(0, |leader| leader.0),
         raft_index: status.last_log_index.unwrap_or(0),
         raft_applied_index: status.applied_index.unwrap_or(0),
         raft_term: status.term,

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use super::distant_writes::ANSWERED_TOTAL;
 use super::lag::Lag;
+use super::leader_contact::LeaderContact;
 use super::router::Router;
 use crate::coalesce::Rounds;
 use crate::offload::Offload;
@@ -32,6 +33,8 @@ pub struct ReplicatedState {
     pub(crate) replica: Arc<Replica>,
     pub(crate) router: Arc<Router>,
     pub(crate) lag: Lag,
+    /// Whether this node is cut off from the leader.
+    pub leader_contact: LeaderContact,
     /// Gets read indexes from the leader, with one request for a whole batch of reads. A read index is the log index that a read
     /// must wait for.
     read_index: Rounds<(), u64>,
@@ -46,6 +49,7 @@ impl ReplicatedState {
         Self {
             replica: router.replica.clone(),
             lag: Lag::new(router.replica.clone()),
+            leader_contact: LeaderContact::start(router.replica.clone()),
             router,
             read_index,
             offload: Offload::default(),

@@ -91,6 +91,7 @@ async fn waiting_writes_are_dropped_with_their_callers_and_name_a_lost_leader() 
     let puts = (0..BURST_COUNT).map(|_| client.call::<PutResponse>("KV/Put", &request));
     for refused in futures::future::join_all(puts).await {
         let (_, message) = refused.unwrap_err();
-        assert!(message.ends_with("no leader") || message.ends_with("timed out"), "{message}");
+        let endings = ["no leader", "timed out", "no connection available"];
+        assert!(endings.iter().any(|ending| message.ends_with(ending)), "{message}");
     }
 }
