@@ -18,6 +18,8 @@ ROWS_COUNT = 1000
 ALL_ROWS = "SELECT count(*), md5(string_agg(id || item, ',' ORDER BY id)) FROM orders"
 # Patroni restarts PostgreSQL to demote it.
 PRIMARY_STATE = "SELECT pg_postmaster_start_time(), pg_is_in_recovery(), timeline_id FROM pg_control_checkpoint()"
+DROP_UDP = "table ip cut { chain input { type filter hook input priority filter; ip saddr %s ip protocol udp drop; }; }"
+IS_READY = "curl -fsS http://127.0.0.1:2381/readyz"
 
 # Each client writes once, waits for the file `login-ended`, and writes again.
 AWAIT_END = "until [ -e login-ended ]; do sleep 0.1; done"
@@ -60,6 +62,28 @@ def hosts() -> dict[str, Host]:
 
 def add_rows(primary: Patroni) -> None:
     primary.sql(f"INSERT INTO orders (item) SELECT md5(random()::text) FROM generate_series(1, {ROWS_COUNT})")
+
+
+def drop_peer_traffic(receiver: Driver, sender: Driver) -> None:
+    """Members use UDP among themselves, so clients still reach both."""
+    address = receiver.succeed(f"getent ahostsv4 {sender.name}").split()[0]
+    receiver.succeed(f"nft '{DROP_UDP % address}'")
+
+
+def check_cut_off(cluster: SecuredCluster, member: Driver, primary: Patroni) -> None:
+    member.wait_until_succeeds(IS_READY, WAIT_S)
+    for peer in cluster.members:
+        if peer is not member:
+            drop_peer_traffic(member, peer)
+            drop_peer_traffic(peer, member)
+    member.wait_until_fails(IS_READY, WAIT_S)
+    # The second wait begins when the member already refuses gRPC calls.
+    primary.await_renewal()
+    primary.await_renewal()
+    member.fail(IS_READY)
+    for host in cluster.members:
+        host.succeed("nft delete table ip cut")
+    member.wait_until_succeeds(IS_READY, WAIT_S)
 
 
 def post(cluster: SecuredCluster, member: str, path: str, body: dict[str, str], token: str = "") -> dict:
@@ -137,6 +161,10 @@ def check(machines: dict[str, Driver]) -> None:
             primary.await_renewal()
             add_rows(primary)
         assert primary.sql(PRIMARY_STATE) == state
+    with subtest("it keeps its primary while each member in turn is cut off from its peers"):
+        for member in cluster.members:
+            check_cut_off(cluster, member, primary)
+            assert primary.sql(PRIMARY_STATE) == state
     check_logins(cluster)
     with subtest("a setting of Patroni reaches both databases through the store"):
         change = json.dumps({"postgresql": {"parameters": {"work_mem": "7MB"}}})

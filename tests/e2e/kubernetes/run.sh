@@ -7,6 +7,9 @@
 #   tests/e2e/kubernetes/run.sh                 runs the test
 #   tests/e2e/kubernetes/run.sh --many-kinds    instead runs an API server with 600 custom kinds on members of 256 MiB;
 #                                               it needs the permission to create a control group with a memory limit
+#   tests/e2e/kubernetes/run.sh --cut-off ...   instead counts the controller managers that exit while a member is cut off;
+#                                               it takes --rounds N, --role follower|leader, --seconds N, --managers N
+#                                               and --store aspen|etcd
 #   tests/e2e/kubernetes/run.sh --check         only finds out whether it can run here
 #   tests/e2e/kubernetes/run.sh --prepare       only installs what it needs
 #
@@ -19,8 +22,8 @@ cd "$(dirname "$(realpath "${BASH_SOURCE[0]}")")/../../.."
 source scripts/lib/isolated.sh
 source scripts/lib/control-group.sh
 
-if [[ ! $* =~ ^(|--many-kinds|--check|--prepare)$ ]]; then
-  echo "usage: tests/e2e/kubernetes/run.sh [--many-kinds | --check | --prepare]" >&2
+if [[ ! $* =~ ^(|--many-kinds|--cut-off(\ .*)?|--check|--prepare)$ ]]; then
+  echo "usage: tests/e2e/kubernetes/run.sh [--many-kinds | --cut-off [OPTION...] | --check | --prepare]" >&2
   exit 2
 fi
 require install_missing python3:python3 ip:iproute2 unshare:util-linux openssl:openssl
@@ -30,6 +33,13 @@ find_kubernetes || cannot "it needs kube-apiserver, kube-controller-manager and 
 if [[ $* == --prepare ]]; then
   prepare_grpc_scenario
   find_api_server "$KUBERNETES_OLD_VERSION"
+  exit
+fi
+
+if [[ ${1-} == --cut-off ]]; then
+  prepare_routers
+  [[ $* != *etcd* ]] || require install_missing etcd:etcd-server
+  run_scenario tests/e2e/kubernetes/cut_off.py "${@:2}"
   exit
 fi
 
