@@ -10,3 +10,4 @@ mod permissions;
 pub(crate) mod policy;
 pub(crate) mod used_logins;
 pub(crate) mod user_token;
+pub(crate) mod verified_passwords;

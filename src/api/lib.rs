@@ -65,6 +65,7 @@ use self::auth::authenticate::Credentials;
 pub use self::auth::declared::ensure_declared_users;
 use self::auth::login_queue::LoginQueue;
 use self::auth::used_logins::UsedLogins;
+use self::auth::verified_passwords::VerifiedPasswords;
 pub use self::error::PeerError;
 pub use self::http::peers::PeerExchange;
 use self::metrics::requests::{RequestMetrics, TunnelMetrics};
@@ -195,6 +196,7 @@ struct Shared {
     operator_slots: Arc<Semaphore>,
     login_queue: LoginQueue,
     used_logins: UsedLogins,
+    verified_passwords: VerifiedPasswords,
     health_calls: Arc<Semaphore>,
     conditions: OnceLock<conditions::Subscription>,
     writes: WriteWindows,
@@ -264,6 +266,7 @@ impl Api {
             operator_slots: Arc::new(Semaphore::new(OPERATOR_SLOTS_COUNT)),
             login_queue: LoginQueue::new(&memory),
             used_logins: UsedLogins::default(),
+            verified_passwords: VerifiedPasswords::default(),
             health_calls: Arc::new(Semaphore::new(HEALTH_CALLS_MAX_COUNT)),
             conditions: OnceLock::new(),
             writes: WriteWindows::default(),

@@ -10,7 +10,7 @@ use argon2::password_hash::{PasswordHasher, PasswordVerifier};
 use aspen_model::ClusterVersion;
 use aspen_store::runtime;
 use bytes::Bytes;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::Status;
 
 /// Maximum number of passwords that are hashed concurrently. Each hash occupies a core for a moment, and takes 19 MiB with
@@ -73,13 +73,30 @@ pub(crate) fn is_bcrypt(hash: &[u8]) -> bool {
 }
 
 async fn off_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Status> {
-    let permit = HASHINGS.acquire().await.expect("the semaphore is never closed");
-    // The blocking work owns the permit, because the work continues even if the client gives up.
-    let done = runtime::blocking(move || {
-        let _permit = permit;
-        work()
-    });
-    done.await.map_err(|error| Status::internal(error.to_string()))
+    HashingPermit::acquire().await.run(work).await
+}
+
+/// The permission to hash one password.
+pub(super) struct HashingPermit(SemaphorePermit<'static>);
+
+impl HashingPermit {
+    pub(super) async fn acquire() -> Self {
+        Self(HASHINGS.acquire().await.expect("the semaphore is never closed"))
+    }
+
+    /// Starts `work` on a blocking thread at the first poll.
+    pub(super) async fn run<T: Send + 'static>(
+        self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        let Self(permit) = self;
+        // The blocking work owns the permit, because the work continues even if the client gives up.
+        let done = runtime::blocking(move || {
+            let _permit = permit;
+            work()
+        });
+        done.await.map_err(|error| Status::internal(error.to_string()))
+    }
 }
 
 fn hash_now(password: &str, salt: [u8; SALT_BYTES], version: ClusterVersion) -> Result<String, String> {
@@ -91,7 +108,8 @@ fn hash_now(password: &str, salt: [u8; SALT_BYTES], version: ClusterVersion) -> 
     hashed.map(|hash| hash.to_string()).map_err(|error| error.to_string())
 }
 
-fn verify_now(password: &str, hash: &[u8], version: ClusterVersion) -> bool {
+/// Like [`verify`], on the calling thread.
+pub(super) fn verify_now(password: &str, hash: &[u8], version: ClusterVersion) -> bool {
     let hash = str::from_utf8(hash).unwrap_or_default();
     if let Ok(parts) = hash.parse::<bcrypt::HashParts>() {
         let cost = parts.get_cost();

@@ -99,14 +99,14 @@ async fn log_in(
         etcd.refresh_auth().await?;
     }
     // Read the user only after waiting for the login's turn, because the password may change during the wait.
-    let _turn = etcd.login_queue.turn(caller.credentials()).await?;
+    let turn = etcd.login_queue.turn(caller.credentials()).await?;
     let view = reader.auth();
     let user = view.user(&name)?;
     // Log the name only if such a user exists. An unknown name may be a password that was typed into the wrong field.
     user.clone().map_or(Who::Anyone, Who::User).note_in(caller.trace());
-    let hash = user.as_ref().map(|user| user.password.clone()).unwrap_or_default();
-    let is_right = password::verify(password, hash, reader.cluster_version()?);
-    let (Some(user), true) = (user, is_right.await?) else { return Err(AuthError::BadPassword.into()) };
+    let version = reader.cluster_version()?;
+    let is_right = etcd.verified_passwords.verify(turn, user.as_ref(), password, version).await?;
+    let (Some(user), true) = (user, is_right) else { return Err(AuthError::BadPassword.into()) };
     let key = view.token_key()?;
     let key = key.ok_or(AuthError::NotEnabled)?;
     Ok(user_token::issue(&key, &user, reader.clock().now_ms()))

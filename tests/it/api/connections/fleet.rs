@@ -116,11 +116,16 @@ async fn logins_with_argon2_give_their_memory_back() {
     let (before_mib, mut fleet) = (node.peak_mib(), Vec::new());
     for _ in 0..60 {
         let mut client = Client::over(tokio::net::TcpStream::connect(node.http()).await.unwrap()).await;
-        let login = begin_login(&mut client, &password, "1H").await;
+        // The right password would be hashed only once.
+        let login = begin_login(&mut client, "wrong", "1H").await;
         fleet.push((client, login));
     }
     for (client, login) in &mut fleet {
-        assert!(!client.body_of(*login).await.is_empty());
+        assert!(client.body_of(*login).await.is_empty());
+    }
+    for (client, _) in &mut fleet {
+        let login = begin_login(client, &password, "1H").await;
+        assert!(!client.body_of(login).await.is_empty());
     }
     let grown_mib = node.peak_mib() - before_mib;
     println!("the node has grown by {grown_mib} of {GROWTH_MAX_MIB} MiB");
