@@ -19,6 +19,7 @@
 pub(crate) mod body;
 pub(crate) mod elements;
 pub(crate) mod input;
+pub(crate) mod new_streams;
 pub(crate) mod open;
 pub(crate) mod output;
 pub(crate) mod sending;

@@ -58,6 +58,7 @@ use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
 use self::admission::input::InputAccount;
+use self::admission::new_streams::StreamShortage;
 use self::admission::open::{CONNECTION_BYTES, Charge, OpenAccount, Priority};
 use self::admission::sending::{self, Sending};
 use self::admission::write_window::WriteWindows;
@@ -190,6 +191,7 @@ struct Shared {
     api: ApiState,
     bounds: Bounds,
     open: OpenAccount,
+    stream_shortage: StreamShortage,
     input: InputAccount,
     unsent: sending::Unsent,
     logins: Arc<Semaphore>,
@@ -260,6 +262,7 @@ impl Api {
             api: state,
             bounds,
             open: OpenAccount::new(memory.open_bytes),
+            stream_shortage: StreamShortage::default(),
             input: InputAccount::new(bounds, memory.stream_window_bytes),
             unsent: sending::Unsent::default(),
             logins: Arc::new(Semaphore::new(LOGINS_MAX_COUNT)),
@@ -301,7 +304,9 @@ impl Api {
                 self.shared.request_metrics.count(None, full.status().as_u16(), Duration::ZERO);
                 let mut refusal = self.refuse_call(full, &connection, &request);
                 grpc_message::escape_as_go(refusal.headers_mut());
-                return future::ready(refusal.map(|body| Sending::Short(body, None))).left_future();
+                let refusal = refusal.map(|body| Sending::Short(body, None));
+                let delay = self.shared.refusal_delay(&connection, request.uri().path());
+                return delay.map(move |()| refusal).boxed().left_future();
             }
         };
         let flow = Flow::of(&connection);

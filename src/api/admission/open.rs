@@ -127,9 +127,19 @@ impl OpenAccount {
         priority: Priority,
         bytes: usize,
     ) -> Result<Charge, ApiError> {
+        self.try_charge_for(connection, priority, bytes).ok_or_else(|| self.refuse(connection))
+    }
+
+    /// Like [`Self::charge`], for a caller that can wait. A failure does not count as a refusal.
+    #[inline]
+    pub(crate) fn try_charge_for(
+        &self,
+        connection: &Connection,
+        priority: Priority,
+        bytes: usize,
+    ) -> Option<Charge> {
         self.try_charge(priority, bytes)
             .or_else(|| Charge::within(&connection.used_allowance_bytes, bytes, ALLOWANCE_BYTES))
-            .ok_or_else(|| self.refuse(connection))
     }
 
     /// Counts a refusal against the rate limit on refusals, and returns the `OpenFull` error. If the limit is exceeded, reading

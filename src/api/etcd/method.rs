@@ -13,7 +13,8 @@ use super::framing::{Framed, Messages};
 use super::outgoing::Outgoing;
 use super::{Caller, Credentials, Etcd};
 use crate::admission::elements::Shape;
-use crate::admission::open::{Priority, STREAM_BYTES};
+use crate::admission::new_streams::NEW_STREAM_WAIT_MS;
+use crate::admission::open::STREAM_BYTES;
 use crate::middleware::Kind;
 use crate::middleware::stream_end::until;
 use crate::refusal::Refusal;
@@ -126,7 +127,7 @@ pub(super) async fn begin(
     requests: Messages<Bytes>,
     call: &Streaming,
 ) -> Result<Messages<Outgoing>, Refusal> {
-    let place = etcd.open.charge(&sender.connection, Priority::Stream, STREAM_BYTES)?;
+    let place = etcd.await_stream_charge(&sender.connection, STREAM_BYTES, NEW_STREAM_WAIT_MS).await?;
     let caller = etcd.caller_with_leader(sender).await?;
     let end = etcd.end_of_stream(sender).map(move |error| {
         drop(place);

@@ -19,13 +19,15 @@ use aspen_model::messages::etcdserverpb::{
 use aspen_model::{AuthError, Event, KeyRange, Revision};
 use aspen_store::state::watch::{ChunkError, Chunks, LargeRevision, Notification, WatchStream, Watched};
 use bytes::Bytes;
-use futures::{StreamExt, stream};
+use futures::future::{BoxFuture, OptionFuture};
+use futures::{FutureExt, StreamExt, stream};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tonic::Status;
 
 use super::framing::Messages;
 use super::outgoing::Outgoing;
 use super::{Caller, Etcd};
+use crate::admission::new_streams::NEW_WATCH_WAIT_MS;
 use crate::admission::open::{Charge, Priority};
 use crate::auth::authenticate::Who;
 use crate::conditions::{LEADERLESS_MAX_COUNT, Subscription};
@@ -54,12 +56,18 @@ const CATCH_UP_WAIT_MS: u64 = 1_000;
 /// their watches one by one, so each watch would otherwise wait for `CATCH_UP_WAIT_MS` in turn.
 const CATCH_UP_RETRY_MS: u64 = 30_000;
 
+/// A request for a watch that waits for its memory.
+type Deferred = BoxFuture<'static, Result<(WatchCreateRequest, Charge), Refusal>>;
+
 /// The state of one watch stream.
 struct Session {
     etcd: Etcd,
     caller: Caller,
     requests: Messages<WatchRequest>,
     has_half_closed: bool,
+    /// While a new watch waits for memory, the open watches get their events. Later requests wait, because clients match
+    /// responses to requests by their order.
+    deferred: Option<Deferred>,
     changes: WatchStream,
     watches: BTreeMap<i64, Options>,
     /// For each watch that wants progress notifications, by watch ID: the number of idle checks since its last response.
@@ -95,6 +103,7 @@ pub(super) async fn watch(
         caller,
         requests,
         has_half_closed: false,
+        deferred: None,
         watches: BTreeMap::new(),
         idle_counts: BTreeMap::new(),
         next_id: 0,
@@ -135,12 +144,17 @@ impl Session {
                 return Ok(None);
             }
             tokio::select! {
-                request = self.requests.next(), if !self.has_half_closed => match request {
+                request = self.requests.next(), if !self.has_half_closed && self.deferred.is_none() => match request {
                     Some(Ok(request)) => self.take(request).await?,
                     // The connection has ended, or the request was too long.
                     Some(Err(refusal)) => return Err(refusal),
                     None => self.has_half_closed = true,
                 },
+                Some(charged) = OptionFuture::from(self.deferred.as_mut()) => {
+                    self.deferred = None;
+                    let (create, charge) = charged?;
+                    self.create(create, Some(charge)).await?;
+                }
                 news = self.changes.next() => {
                     let news = news?;
                     self.check_permissions()?;
@@ -161,7 +175,7 @@ impl Session {
 
     async fn take(&mut self, request: WatchRequest) -> Result<(), Refusal> {
         match request.request_union {
-            Some(RequestUnion::CreateRequest(create)) => return self.create(create).await,
+            Some(RequestUnion::CreateRequest(create)) => return self.create(create, None).await,
             Some(RequestUnion::CancelRequest(WatchCancelRequest { watch_id })) => {
                 self.end(WatchResponse { watch_id, ..Default::default() })?;
             }
@@ -171,7 +185,8 @@ impl Session {
         Ok(())
     }
 
-    async fn create(&mut self, create: WatchCreateRequest) -> Result<(), Refusal> {
+    /// Creates a watch, or defers it if there is no memory. `charge` is the memory that a deferred watch has waited for.
+    async fn create(&mut self, create: WatchCreateRequest, charge: Option<Charge>) -> Result<(), Refusal> {
         // Copy the keys, because a slice would keep the whole request buffer alive as long as the watch.
         let key = Bytes::copy_from_slice(if create.key.is_empty() { b"\0" } else { &create.key });
         let range = KeyRange { key, range_end: Bytes::copy_from_slice(&create.range_end) };
@@ -180,10 +195,13 @@ impl Session {
             self.send(refused_creation(self.etcd.header_now()?, cancel_reason));
             return Ok(());
         }
-        // If there is no memory for the watch, end the whole stream: the client then resumes its watches on any member.
-        // Cancelling only this watch would make the client give it up, even if it was resuming it.
         let bytes = WATCH_BYTES + range.key.len() + range.range_end.len();
-        let charge = self.etcd.open.charge(&self.caller.credentials().connection, Priority::Stream, bytes)?;
+        let connection = &self.caller.credentials().connection;
+        let charge = charge.or_else(|| self.etcd.open.try_charge_for(connection, Priority::Stream, bytes));
+        let Some(charge) = charge else {
+            self.deferred = Some(self.defer(create, bytes));
+            return Ok(());
+        };
         let watch_id = if create.watch_id == 0 { self.unused_id() } else { create.watch_id };
         let from = (create.start_revision > 0).then(|| Revision::from(create.start_revision));
         // This node may have forwarded a reply from the leader to a client before applying that reply's revision itself. The
@@ -208,6 +226,18 @@ impl Session {
         self.send(WatchResponse { header, watch_id, created: true, ..Default::default() });
         let oldest = self.etcd.service()?.replica.reader().compacted_revision();
         if from.is_some_and(|from| from < oldest) { self.end_compacted(watch_id, oldest) } else { Ok(()) }
+    }
+
+    /// Waits for the memory of a new watch. If none becomes free, the error ends the whole stream: the client then resumes
+    /// its watches on any member. Cancelling only this watch would make the client give it up, even if it was resuming it.
+    fn defer(&self, create: WatchCreateRequest, bytes: usize) -> Deferred {
+        let etcd = self.etcd.clone();
+        let connection = self.caller.credentials().connection.clone();
+        let charged = async move {
+            let charge = etcd.await_stream_charge(&connection, bytes, NEW_WATCH_WAIT_MS).await?;
+            Ok::<_, Refusal>((create, charge))
+        };
+        charged.boxed()
     }
 
     /// Returns the reason why this watch must be refused, or `None` if it can be created.

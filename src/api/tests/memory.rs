@@ -262,11 +262,12 @@ async fn burst_that_a_proxy_forwards_in_order_never_deadlocks() {
     assert_eq!((count_served(&router, requests).await, began.elapsed().as_secs()), (10, 1));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn full_node_refuses_with_codes_on_which_reads_streams_and_new_connections_are_retried() {
     let memory = aspen_store::memory::MemorySizes::within(0);
     let api = Api::new(ApiState { memory, ..state(FakeStore::default()) });
     let admitted = connection_of(0);
+    admitted.note_authenticated();
     let beyond_limit = Arc::new(Connection::new(SocketOwner::default(), None, true));
     let refusal = async |connection: &Arc<Connection>, method: &str| {
         let request = grpc(&format!("/etcdserverpb.{method}"), false, &[]);
@@ -292,7 +293,10 @@ async fn full_node_refuses_with_codes_on_which_reads_streams_and_new_connections
         (Code::ResourceExhausted, ["KV/Put", "KV/Txn", "Lease/LeaseGrant", "Auth/UserAdd"]),
     ] {
         for method in methods {
+            let began = tokio::time::Instant::now();
             let status = refusal(&admitted, method).await;
+            let is_stream = ["Watch/Watch", "Lease/LeaseKeepAlive"].contains(&method);
+            assert_eq!(began.elapsed().as_secs(), u64::from(is_stream), "only streams are held: {method}");
             assert!(status.code() == code && status.message().contains("memory limit"), "{method}: {status}");
         }
     }

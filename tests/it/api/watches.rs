@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use crate::support::bearer::{begin, text};
 use crate::support::cluster::Cluster;
+use crate::support::eventually;
 use crate::support::grpc_stream::GrpcStream;
 use crate::support::memory::{SIZES, growth_max_mib};
 use crate::support::node::Node;
@@ -233,4 +234,45 @@ async fn a_stream_takes_very_many_watches_and_assigns_no_id_twice() {
     for _ in 0..COUNT {
         assert_eq!(next(&mut stream).await.events.len(), 1);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_without_memory_waits_beside_the_open_ones_and_is_logged_once() {
+    const WARNING: &str = "no memory for more watches and streams";
+    let dir = tempfile::tempdir().unwrap();
+    // This cache leaves the least to the pools.
+    let cache_bytes = (1_u64 << 40).to_string();
+    let mut node = Node::new(1, dir.path(), &[]).with_env("ASPEN_STORAGE_OPTIONS__CACHE_BYTES", &cache_bytes);
+    node.start_serving();
+    let of_long_key =
+        |bytes: usize| WatchCreateRequest { key: vec![b'k'; bytes].into(), ..Default::default() };
+    let (other, _) = watch(&node, of_long_key(1_000_000)).await;
+    let (mut stream, _) = watch(&node, of_prefix(0)).await;
+    let create = request(RequestUnion::CreateRequest(of_long_key(200_000)));
+
+    println!("phase: watches are created until one must wait");
+    loop {
+        stream.send(&create);
+        tokio::select! {
+            response = next(&mut stream) => assert!(response.created && !response.canceled),
+            () = eventually("the watch waits", async || node.log().contains(WARNING)) => break,
+        }
+    }
+
+    println!("phase: events pass the waiting watch, which is created once memory is free");
+    node.put("big/key", "v");
+    assert_eq!(next(&mut stream).await.events.len(), 1);
+    other.send(&request(RequestUnion::CancelRequest(WatchCancelRequest { watch_id: 0 })));
+    let response = next(&mut stream).await;
+    assert!(response.created && !response.canceled);
+
+    println!("phase: a watch that gets no memory ends its stream, so that the client resumes it");
+    let status = loop {
+        stream.send(&create);
+        if let Err(status) = stream.next::<WatchResponse>().await {
+            break status;
+        }
+    };
+    assert_eq!(status, "14");
+    assert_eq!(node.log().matches(WARNING).count(), 1);
 }
