@@ -198,6 +198,10 @@ impl Charge {
         used_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
         Some(Self { used_bytes: used_bytes.clone(), used_bulk_bytes: None, bytes })
     }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
 }
 
 impl Drop for Charge {

@@ -3,21 +3,25 @@
 //! A separate task reads each stream ahead of its handler, queues the messages, and charges them to the node's memory budget.
 //! The task is needed because a handler is not polled while its client reads no responses. Without the task, further requests
 //! would pile up in h2's buffers, which no memory budget covers.
+//!
+//! If other calls have used up the memory, a short message waits until the handler has taken the stream's earlier ones.
 
+use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
 use futures::channel::mpsc;
+use futures::future::Either;
 use futures::{FutureExt, SinkExt, StreamExt};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
 use super::framing::{self, Messages, PREFIX_BYTES, SHORT_MAX_BYTES, unframe};
 use super::{Credentials, Etcd};
-use crate::admission::body::read_beyond;
+use crate::admission::body::{read_beyond, read_more};
 use crate::admission::open::{Charge, Priority};
 use crate::admission::output::held;
 use crate::refusal::Refusal;
@@ -42,14 +46,19 @@ struct Reader {
     body: Body,
     /// Bytes that were read from the body, but not yet returned as a message.
     rest: Bytes,
-    /// How many bytes of this stream's private memory, `OWN_MAX_BYTES`, its queued messages use.
-    own_bytes: Arc<AtomicUsize>,
+    /// The charge for `rest`, if that has grown while a message waited for memory.
+    backlog: Option<Charge>,
+    /// This stream's private memory, with a permit for each of its `OWN_MAX_BYTES`.
+    own: Arc<Semaphore>,
 }
+
+/// The memory of one queued message, which is either private to its stream or shared.
+type Reservation = Either<OwnedSemaphorePermit, Charge>;
 
 pub(super) fn messages(etcd: Etcd, sender: Credentials, body: Body) -> Messages<Bytes> {
     let (mut waiting, messages) = mpsc::channel(etcd.api.memory.stream_window_bytes / RENEWAL_MIN_BYTES);
     let task = AbortOnDropHandle::new(tokio::spawn(async move {
-        let mut reader = Reader { body, rest: Bytes::new(), own_bytes: Arc::default() };
+        let mut reader = Reader::new(body);
         while let Some(message) = reader.next(&etcd, &sender).await.transpose() {
             etcd.extend_login(&sender);
             let is_last = message.is_err();
@@ -66,6 +75,10 @@ pub(super) fn messages(etcd: Etcd, sender: Credentials, body: Body) -> Messages<
 }
 
 impl Reader {
+    fn new(body: Body) -> Self {
+        Self { body, rest: Bytes::new(), backlog: None, own: Arc::new(Semaphore::new(OWN_MAX_BYTES)) }
+    }
+
     /// Reads the next message and decompresses it if needed. Returns `None` at the end of the body. The returned bytes hold
     /// their memory reservation until they are dropped.
     async fn next(&mut self, etcd: &Etcd, sender: &Credentials) -> Result<Option<Bytes>, Refusal> {
@@ -77,7 +90,7 @@ impl Reader {
         if bytes > max_bytes {
             return Err(framing::too_long(bytes, max_bytes).into());
         }
-        let arriving = self.charge(etcd, sender, bytes)?;
+        let arriving = self.charge(etcd, sender, bytes).await?;
         let filled = tokio::time::timeout(Duration::from_millis(ARRIVAL_TIMEOUT_MS), self.fill(bytes)).await;
         if !filled
             .map_err(|_| Status::deadline_exceeded("timed out waiting for the rest of a stream message"))??
@@ -87,22 +100,78 @@ impl Reader {
         // Copy the message, because a slice would keep the connection's read buffer alive. After a long message, also copy the
         // remaining bytes, which would keep that message's buffer alive.
         let framed = Bytes::copy_from_slice(&self.rest.split_to(bytes));
-        if bytes > SHORT_MAX_BYTES {
+        let has_cleared_backlog = self.rest.is_empty() && self.backlog.take().is_some();
+        if bytes > SHORT_MAX_BYTES || has_cleared_backlog {
             self.rest = Bytes::copy_from_slice(&self.rest);
         }
         let message = unframe(etcd, framed, max_bytes).boxed().await?;
         // The message is charged again at its final length, because decompression may have made it longer.
         drop(arriving);
-        let charge = self.charge(etcd, sender, message.len())?;
+        let charge = self.charge(etcd, sender, message.len()).await?;
         Ok(Some(held(message, charge)))
     }
 
-    fn charge(&self, etcd: &Etcd, sender: &Credentials, message_bytes: usize) -> Result<Charge, Refusal> {
+    async fn charge(
+        &mut self,
+        etcd: &Etcd,
+        sender: &Credentials,
+        message_bytes: usize,
+    ) -> Result<Reservation, Refusal> {
         let bytes = message_bytes + WAITING_OVERHEAD_BYTES;
-        match Charge::within(&self.own_bytes, bytes, OWN_MAX_BYTES) {
-            Some(own) => Ok(own),
-            None => Ok(etcd.open.charge(&sender.connection, Priority::Call, bytes)?),
+        if bytes <= OWN_MAX_BYTES {
+            let permits = u32::try_from(bytes).expect("it is some kilobytes");
+            if let Ok(own) = self.own.clone().try_acquire_many_owned(permits) {
+                return Ok(Either::Left(own));
+            }
+            if let Some(shared) = etcd.open.try_charge_for(&sender.connection, Priority::Call, bytes) {
+                return Ok(Either::Right(shared));
+            }
+            if let Some(own) = self.await_own(etcd, permits).boxed().await? {
+                return Ok(Either::Left(own));
+            }
         }
+        Ok(Either::Right(etcd.open.charge(&sender.connection, Priority::Call, bytes)?))
+    }
+
+    /// Waits for the stream's private memory. Meanwhile the body is read into `rest`, where messages take far less memory
+    /// than in h2's buffers. Returns `None` after a timeout, or if `rest` outgrows a stream window or the node's memory.
+    async fn await_own(
+        &mut self,
+        etcd: &Etcd,
+        permits: u32,
+    ) -> Result<Option<OwnedSemaphorePermit>, Refusal> {
+        let timeout = Duration::from_millis(ARRIVAL_TIMEOUT_MS);
+        let mut own = pin!(tokio::time::timeout(timeout, self.own.clone().acquire_many_owned(permits)));
+        let mut is_open = true;
+        while self.charge_backlog(etcd) {
+            tokio::select! {
+                biased;
+                acquired = &mut own => return Ok(acquired.ok().and_then(Result::ok)),
+                read = read_more(&mut self.body, &mut self.rest), if is_open => {
+                    is_open = read.map_err(|error| Status::cancelled(error.to_string()))?;
+                }
+            }
+            if !is_open {
+                // A body must not be polled after its end.
+                self.body = Body::empty();
+            }
+        }
+        Ok(None)
+    }
+
+    /// Charges `rest` to memory that calls cannot use up. Returns false if it does not fit.
+    fn charge_backlog(&mut self, etcd: &Etcd) -> bool {
+        if self.rest.len() > etcd.api.memory.stream_window_bytes {
+            return false;
+        }
+        // A buffer that grows can have twice the capacity that it uses, and does not shrink while it is consumed.
+        let bytes = 2 * self.rest.len();
+        if self.backlog.as_ref().is_none_or(|charge| charge.bytes() < bytes) {
+            drop(self.backlog.take());
+            self.backlog =
+                etcd.open.try_spare(bytes).or_else(|| etcd.open.try_charge(Priority::Reply, bytes));
+        }
+        self.backlog.is_some()
     }
 
     /// Reads until `rest` has at least `bytes` bytes. Returns false if the body ends first.
@@ -128,17 +197,30 @@ mod tests {
     use crate::server::peer_uid::SocketOwner;
     use crate::{Api, ApiState};
 
-    #[tokio::test]
-    async fn a_full_node_reads_single_messages_and_ends_a_flood_so_that_it_is_resumed() {
+    const PROGRESS_REQUEST: Result<&[u8], std::convert::Infallible> = Ok(b"\0\0\0\0\x02\x1a\0");
+
+    fn full_node() -> (Etcd, Credentials, Vec<Charge>) {
         let state = ApiState { memory: MemorySizes::within(0), ..crate::tests::state(FakeStore::default()) };
         let etcd = Etcd(Api::new(state).shared);
         let connection = Arc::new(Connection::new(SocketOwner::default(), None, false));
-        let _all =
+        let all =
             Vec::from_iter(std::iter::from_fn(|| etcd.open.charge(&connection, Priority::Reply, 500).ok()));
         let sender = Credentials::of(&axum::extract::Request::default(), connection, &etcd.api);
-        let body =
-            Body::from_stream(stream::repeat(Ok::<_, std::convert::Infallible>(&b"\0\0\0\0\x02\x1a\0"[..])));
-        let mut reader = Reader { body, rest: Bytes::new(), own_bytes: Arc::default() };
+        (etcd, sender, all)
+    }
+
+    #[tokio::test]
+    async fn a_burst_of_short_messages_waits_on_a_full_node() {
+        let (etcd, sender, _all) = full_node();
+        let body = Body::from_stream(stream::repeat(PROGRESS_REQUEST).take(1_000));
+        let lengths = messages(etcd, sender, body).map(|message| message.unwrap().len());
+        assert_eq!(lengths.collect::<Vec<_>>().await, [2; 1_000]);
+    }
+
+    #[tokio::test]
+    async fn a_full_node_reads_single_messages_and_ends_a_flood_so_that_it_is_resumed() {
+        let (etcd, sender, _all) = full_node();
+        let mut reader = Reader::new(Body::from_stream(stream::repeat(PROGRESS_REQUEST)));
         for _ in 0..100 {
             reader.next(&etcd, &sender).await.unwrap().unwrap();
         }
