@@ -102,7 +102,13 @@ pub(super) fn as_grpc(answer: Answer) -> Chunks {
             return Err(KvError::RangeTooLarge { max_bytes: MESSAGE_MAX_BYTES });
         }
         message.prepend(super::framing::plain_prefix(message.bytes).to_vec());
-        Ok(send(message.parts, share))
+        // grpc-go ignores the status after an incomplete message, and any reset too, so only the log has the reason. Do not
+        // pad the message instead: a client that takes a message before its status would accept an incomplete list.
+        Ok(send(message.parts, share).inspect_err(|error| {
+            tracing::info!(
+                "a long reply ended early, which Go clients report as \"unexpected EOF\": {error}. Read long lists in pages"
+            );
+        }))
     };
     stream::once(measured).try_flatten().map_err(move |error| effect.blame(error)).boxed()
 }
