@@ -102,8 +102,8 @@ pub(super) fn as_grpc(answer: Answer) -> Chunks {
             return Err(KvError::RangeTooLarge { max_bytes: MESSAGE_MAX_BYTES });
         }
         message.prepend(super::framing::plain_prefix(message.bytes).to_vec());
-        // grpc-go ignores the status after an incomplete message, and any reset too, so only the log has the reason. Do not
-        // pad the message instead: a client that takes a message before its status would accept an incomplete list.
+        // grpc-go ignores the status after an incomplete message, and any reset too, so only the log has the reason. Do
+        // not pad the message instead: a client that takes a message before its status would accept an incomplete list.
         Ok(send(message.parts, share).inspect_err(|error| {
             tracing::info!(
                 "a long reply ended early, which Go clients report as \"unexpected EOF\": {error}. Read long lists in pages"

@@ -133,8 +133,9 @@ impl Reader {
         Ok(Either::Right(etcd.open.charge(&sender.connection, Priority::Call, bytes)?))
     }
 
-    /// Waits for the stream's private memory. Meanwhile the body is read into `rest`, where messages take far less memory
-    /// than in h2's buffers. Returns `None` after a timeout, or if `rest` outgrows a stream window or the node's memory.
+    /// Waits for the stream's private memory. Meanwhile the body is read into `rest`, where messages take far less
+    /// memory than in h2's buffers. Returns `None` after a timeout, or if `rest` outgrows a stream window or the node's
+    /// memory.
     async fn await_own(
         &mut self,
         etcd: &Etcd,

@@ -65,8 +65,8 @@ struct Session {
     caller: Caller,
     requests: Messages<WatchRequest>,
     has_half_closed: bool,
-    /// While a new watch waits for memory, the open watches get their events. Later requests wait, because clients match
-    /// responses to requests by their order.
+    /// While a new watch waits for memory, the open watches get their events. Later requests wait, because clients
+    /// match responses to requests by their order.
     deferred: Option<Deferred>,
     changes: WatchStream,
     watches: BTreeMap<i64, Options>,
@@ -185,7 +185,8 @@ impl Session {
         Ok(())
     }
 
-    /// Creates a watch, or defers it if there is no memory. `charge` is the memory that a deferred watch has waited for.
+    /// Creates a watch, or defers it if there is no memory. `charge` is the memory that a deferred watch has waited
+    /// for.
     async fn create(&mut self, create: WatchCreateRequest, charge: Option<Charge>) -> Result<(), Refusal> {
         // Copy the keys, because a slice would keep the whole request buffer alive as long as the watch.
         let key = Bytes::copy_from_slice(if create.key.is_empty() { b"\0" } else { &create.key });
@@ -228,8 +229,9 @@ impl Session {
         if from.is_some_and(|from| from < oldest) { self.end_compacted(watch_id, oldest) } else { Ok(()) }
     }
 
-    /// Waits for the memory of a new watch. If none becomes free, the error ends the whole stream: the client then resumes
-    /// its watches on any member. Cancelling only this watch would make the client give it up, even if it was resuming it.
+    /// Waits for the memory of a new watch. If none becomes free, the error ends the whole stream: the client then
+    /// resumes its watches on any member. Cancelling only this watch would make the client give it up, even if it was
+    /// resuming it.
     fn defer(&self, create: WatchCreateRequest, bytes: usize) -> Deferred {
         let etcd = self.etcd.clone();
         let connection = self.caller.credentials().connection.clone();
