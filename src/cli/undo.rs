@@ -59,6 +59,7 @@ async fn plan(client: &KvClient, terminal: &mut Terminal<'_>, args: &UndoArgs) -
     };
     let rules = Rules {
         refuses_changed: !args.skip_changed,
+        spares_leased: !args.include_leased,
         lease_ttl_s: args.grant_leases,
         is_dry_run: args.dry_run,
         shows_values: args.diff,

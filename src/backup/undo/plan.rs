@@ -137,6 +137,8 @@ pub struct Plan {
     pub neighbours: Option<(Bytes, u64)>,
     /// The first key that makes an undo fail, because a later revision has written it again.
     pub refused_key: Option<Bytes>,
+    /// Whether a key to be written has a lease or gets one. An undo of those writes must then include such keys.
+    pub writes_leased: bool,
     pub(super) size: Size,
     changes: Spooled,
     /// The keys that an undo has skipped, such as those that a later revision has changed. They are collected to be listed after
@@ -169,6 +171,7 @@ impl Plan {
             unmatched: selection.selectors.clone(),
             neighbours: None,
             refused_key: None,
+            writes_leased: false,
             size: Size::default(),
             changes: Spool::default().finish()?,
             left_out: Spool::default(),
@@ -184,21 +187,21 @@ impl Plan {
                 Some(last) => Some(decide_undo(pair.old.as_ref(), last, pair.now.as_ref())),
                 None => rules.decide(pair.old.as_ref(), pair.now.as_ref(), began),
             };
-            let Some(mut action) = decision else { continue };
+            let Some(action) = decision else { continue };
             if pair.old.is_some() || rules.may_empty() {
                 plan.unmatched.retain(|selector| !selector.contains(&pair.key));
             }
             let [old, now] = [&pair.old, &pair.now].map(|row| row.clone().unwrap_or_default());
             plan.tally.leased_keys += u64::from(rules.basis == Basis::Export && now.lease != 0);
-            if action.writes()
+            let has_ended = action.writes()
                 && rules.basis != Basis::FullRestore
-                && leases.has_ended(client, old.lease).await?
-            {
-                if !rules.may_grant(&now) {
-                    action = Action::LeaseEnded;
-                } else if rules.is_dry_run {
-                    plan.tally.granted_leases += u64::from(granted.insert(old.lease));
-                }
+                && leases.has_ended(client, old.lease).await?;
+            let action = rules.respect_leases(action, old.lease, now.lease, has_ended);
+            if action.writes() {
+                assert!(!rules.spares_leased || now.lease == 0, "a key with a lease is spared");
+                plan.writes_leased |= old.lease != 0 || now.lease != 0;
+                plan.tally.granted_leases +=
+                    u64::from(has_ended && rules.is_dry_run && granted.insert(old.lease));
             }
             if action.writes() && rules.replaces && selection.is_neighbour(&pair.key) {
                 plan.neighbours.get_or_insert((pair.key.clone(), 0)).1 += 1;

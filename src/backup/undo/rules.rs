@@ -19,6 +19,8 @@ pub enum Action {
     KeepChanged,
     /// The key is left alone although the source lacks it, because only `--replace` would delete it.
     KeepNew,
+    /// An undo leaves the key alone, because it has a lease or would get one. It may be a lock or a registration.
+    KeepLeased,
     LeaseEnded,
     /// The key is left alone, because a client wrote it during the restore. An import also uses this for a key that has a lease
     /// in the cluster.
@@ -28,13 +30,14 @@ pub enum Action {
 }
 
 impl Action {
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Create,
         Self::Overwrite,
         Self::Delete,
         Self::Unchanged,
         Self::KeepChanged,
         Self::KeepNew,
+        Self::KeepLeased,
         Self::LeaseEnded,
         Self::Conflict,
         Self::TooLarge,
@@ -73,6 +76,8 @@ pub struct Rules {
     pub overwrites: bool,
     /// Whether an undo fails if a later revision has written one of its keys again. If false, the undo skips such keys.
     pub refuses_changed: bool,
+    /// Whether keys that have a lease, or would get one, are left alone. An undo sets this by default.
+    pub spares_leased: bool,
     /// If set, leases that have expired or were revoked are granted again with this time to live, so that their keys can be restored.
     pub lease_ttl_s: Option<u64>,
     pub is_dry_run: bool,
@@ -119,10 +124,21 @@ impl Rules {
         })
     }
 
-    /// Whether a key's old lease, which has expired or was revoked, may be granted again. That requires `lease_ttl_s` to be set,
-    /// and the key's current row, `now`, to have no lease. If the key has a lease now, no client would renew the old one.
-    pub(super) fn may_grant(self, now: &KeyValue) -> bool {
-        self.lease_ttl_s.is_some() && now.lease == 0
+    /// Corrects `action` for the leases of a key. `old` is the lease that the key would get, and `now` is the one that
+    /// it has. Either is 0 for no lease. `has_ended` says whether `old` has expired or was revoked.
+    ///
+    /// A live lease does not prove that its client still wants the key, because a client can release a lock and keep
+    /// the lease. A spared key never counts as changed, or each busy lock would make the whole undo fail.
+    pub(super) fn respect_leases(self, action: Action, old: i64, now: i64, has_ended: bool) -> Action {
+        let is_spared = self.spares_leased && (old != 0 || now != 0);
+        let needs_grant = action.writes() && has_ended;
+        match action {
+            Action::Unchanged => action,
+            _ if is_spared && (now != 0 || !needs_grant) => Action::KeepLeased,
+            // If the key has another lease now, no client would renew the old one.
+            _ if needs_grant && (self.lease_ttl_s.is_none() || now != 0) => Action::LeaseEnded,
+            _ => action,
+        }
     }
 
     /// Whether to accept a requested key, prefix or pattern that matches nothing in the source. The restore then deletes all
@@ -194,6 +210,28 @@ mod tests {
                 _ => content(&now),
             };
             assert_eq!(after, content(if is_protected { &now } else { &old }), "{rules:?} {old:?} {now:?}");
+        }
+    }
+
+    #[test]
+    fn undo_neither_writes_nor_fails_for_a_key_with_a_live_lease() {
+        let mut random = StdRng::seed_from_u64(1);
+        for _ in 0..10_000 {
+            let [before, left, now] = [(); 3].map(|()| row(&mut random));
+            let last = left.map_or_else(KeyValue::default, |put| KeyValue { version: 1, ..put });
+            let plain = decide_undo(before.as_ref(), &last, now.as_ref());
+            let [old, now] = [before, now].map(|row| row.unwrap_or_default().lease);
+            let has_ended = old != 0 && random.random_bool(0.5);
+            let grants = random.random_bool(0.5);
+            let rules = Rules { spares_leased: true, lease_ttl_s: grants.then_some(60), ..Rules::default() };
+            let action = rules.respect_leases(plain, old, now, has_ended);
+            if plain == Action::Unchanged || (old, now) == (0, 0) {
+                assert_eq!(action, plain);
+            } else if now != 0 || !has_ended {
+                assert_eq!(action, Action::KeepLeased);
+            } else {
+                assert_eq!(action.writes(), plain.writes() && grants);
+            }
         }
     }
 

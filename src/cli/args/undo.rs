@@ -9,9 +9,11 @@ use super::backup::SourceArgs;
 use super::restore::SelectorArgs;
 
 pub(super) const HELP: &str = "\
-Each key that the revisions changed gets the value and the lease that it had before them, or is deleted if it did not
+Each key that the revisions changed gets the value that it had before them, or is deleted if it did not
 exist. A range covers the writes of all clients, so preview it. If one of the keys was written since, nothing is
 changed, and the exit code is 1. The undo is atomic if it fits into one write; otherwise it says so, and can be repeated.
+
+Keys that have or had a lease, such as locks, elections and registrations, are listed and left alone.
 
 Examples:
   aspen history --prefix config/ --since 10m
@@ -31,6 +33,9 @@ pub struct UndoArgs {
     /// Keep the keys that were written since, and undo the others
     #[arg(long)]
     pub skip_changed: bool,
+    /// Also undo the keys that have or had a live lease. This can take a lock from its holder, or bring back a released one
+    #[arg(long)]
+    pub include_leased: bool,
     /// Also bring back the keys whose leases have ended, and grant those leases again with this time to live
     #[arg(long, value_name = "TIME", value_parser = super::duration::lease_ttl_s)]
     pub grant_leases: Option<u64>,

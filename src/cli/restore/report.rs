@@ -43,6 +43,9 @@ fn texts(action: Action, plan: &Plan) -> (&'static str, &'static str) {
         Action::Unchanged => ("unchanged", "already equal"),
         Action::KeepChanged => ("keep changed", "changed since, and kept; add --replace to overwrite"),
         Action::KeepNew => ("keep new", "created since, and kept; add --replace to delete"),
+        Action::KeepLeased => {
+            ("keep leased", "left alone, because a key with a lease may be a lock; see --include-leased")
+        }
         Action::LeaseEnded => ("lease ended", "left out, because the lease has ended; see --grant-leases"),
         Action::Conflict => ("conflict", "written by a client meanwhile, and kept"),
         Action::TooLarge => ("too large", "too large for one write"),
@@ -61,7 +64,7 @@ pub(super) fn print(terminal: &mut Terminal<'_>, plan: &mut Plan) -> Result<(), 
         let is_leased = plan.rules.basis == Basis::Export && lease != 0;
         let word = if is_leased { "keep leased" } else { texts(action, plan).0 };
         terminal.line(&format!("{word:12}  {}", readable(&key)))?;
-        if plan.rules.shows_values {
+        if plan.rules.shows_values && action.writes() {
             diff::print(terminal, current_value.as_deref(), value.as_deref())?;
         }
     }
@@ -148,15 +151,18 @@ pub(super) fn advise(
     if client.cluster_id().is_none() {
         return Ok(());
     }
-    let undo = |revisions: &str| reach.aspen(&undo_command(revisions, &plan.selectors));
     let later_writes =
         plan.tally.sum(&[Action::Overwrite, Action::Delete, Action::KeepChanged, Action::KeepNew]);
     if plan.rules.basis == Basis::History && later_writes > 0 {
-        terminal
-            .line(&format!("to take back one change and keep later writes, use: {}", undo("REVISION")))?;
+        let undo = reach.aspen(&undo_command("REVISION", &plan.selectors));
+        terminal.line(&format!("to take back one change and keep later writes, use: {undo}"))?;
     }
     match plan.tally.own_revisions {
-        Some(own) => terminal.line(&format!("to undo this, run: {}", undo(&own.to_string()))),
+        Some(own) => {
+            let undo = undo_command(&own.to_string(), &plan.selectors)
+                .switch("--include-leased", plan.writes_leased);
+            terminal.line(&format!("to undo this, run: {}", reach.aspen(&undo)))
+        }
         None if plan.tally.writes == 0 => Ok(()),
         None => terminal.line(
             "other clients wrote in between, so an undo of these revisions would cover their writes too",

@@ -163,13 +163,61 @@ async fn scattered_keys_are_found_among_many_pages() {
 }
 
 #[tokio::test]
+async fn locks_are_left_alone_unless_they_are_included() {
+    let store = Store::start(&[]).await;
+    store.put("db=right");
+    store.put_leased("leader", 1);
+    store.put_leased("released", 2);
+    let first = store.revision() + 1;
+    store.record(|| {
+        store.put("db=wrong");
+        store.put_leased("leader", 3);
+        store.put_leased("held", 4);
+        store.put_leased("member", 5);
+        store.json("del released");
+    });
+    let undo = format!("undo {first}..{}", store.revision());
+    store.json("put member refreshed --lease 5");
+
+    let left = "keep leased   held\nkeep leased   leader\nkeep leased   member\nkeep leased   released\n";
+    for source in ["", " --backup chain/"] {
+        store.expect(&format!("{undo}{source} --dry-run --diff"), 0, &["-wrong\n+right\n", left]);
+    }
+    let preview = store.json(&format!("{undo} --dry-run"));
+    assert_eq!(preview["differences"][1]["action"], "keep_leased");
+    assert_eq!(preview["counts"]["keep_leased"], 4);
+    let said = store.expect(&undo, 0, &[left, "1 overwritten", "see --include-leased"]);
+    assert!(!suggested(&said).contains("--include-leased"), "{said}");
+    let content = store.content();
+    assert_eq!(content.join(" "), "db=right held=leased leader=leased member=refreshed");
+    assert_eq!(store.json("get leader")["lease"], 3);
+
+    let said = store.expect(&format!("{undo} --include-leased --skip-changed"), 0, &["for 3 keys"]);
+    assert_eq!(store.json("get leader")["lease"], 1);
+    store.expect(suggested(&said), 0, &["for 3 keys"]);
+    let said = store.expect(&format!("restore --key released --rev {first}"), 0, &["1 created"]);
+    store.expect(suggested(&said), 0, &["1 deleted"]);
+    assert_eq!(store.content(), content);
+}
+
+#[tokio::test]
+async fn lock_that_is_taken_just_before_the_write_is_kept() {
+    let store = Store::start(&[]).await;
+    let undo = format!("undo {}", store.put_together("db=wrong lock=wrong"));
+    ends(store.race(&undo, "POST /write", 1, |_| store.put_leased("lock", 1)), 1, &["conflict      lock"]);
+    store.expect(&undo, 0, &["keep leased   lock", "1 deleted"]);
+    assert_eq!(store.content(), ["lock=leased"]);
+}
+
+#[tokio::test]
 async fn ended_lease_is_reported_or_granted_again() {
     let store = Store::start(&[]).await;
     store.put_leased("ended", 1);
     store.put_leased("live", 2);
     let undo = format!("undo {}", store.json("del --all")["revision"]);
     store.json("lease revoke 1");
-    store.expect(&undo, 0, &["lease ended   ended", "1 created", "--grant-leases"]);
+    store.expect(&undo, 0, &["lease ended   ended", "keep leased   live", "--grant-leases"]);
+    store.expect(&format!("{undo} --include-leased"), 0, &["lease ended   ended", "1 created"]);
     assert_eq!(store.json("get live")["lease"], 2);
     assert_eq!(store.json(&format!("{undo} --grant-leases 10m"))["granted_leases"], 1);
     assert_eq!(store.json("get ended")["lease"], 1);

@@ -1,7 +1,7 @@
 //! Mixes random transactions with random undos, and compares each undo with a model.
 //!
 //! The undos become part of the history, so later ones cover them too. Some are held before their write while another
-//! client writes.
+//! client writes. Meanwhile, two holders take and release a lock.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,14 +13,19 @@ use serde_json::{Value, json};
 use super::Store;
 use crate::support::wait_until;
 
+const LOCK: &str = "a/lock";
+
+/// The leases of the clients that take the lock. They never end, so a released lock could come back with its lease.
+const HOLDERS: [u64; 2] = [1_001, 1_002];
+
 /// They are few, so that a transaction often changes one of them several times. So are the values.
-const KEYS: [&str; 7] = ["a/1", "a/2", "a/3", "b/1", "b/2", "b/3", "c"];
+const KEYS: [&str; 7] = ["a/1", "a/2", LOCK, "b/1", "b/2", "b/3", "c"];
 
 const SELECTORS: [(&str, &[&str]); 4] = [
     ("", &KEYS),
-    (" --prefix a/", &["a/1", "a/2", "a/3"]),
+    (" --prefix a/", &["a/1", "a/2", LOCK]),
     (" --match */1 --key c", &["a/1", "b/1", "c"]),
-    (" --prefix b/ --prefix a/ --key b/2", &["a/1", "a/2", "a/3", "b/1", "b/2", "b/3"]),
+    (" --prefix b/ --prefix a/ --key b/2", &["a/1", "a/2", LOCK, "b/1", "b/2", "b/3"]),
 ];
 
 type Key = &'static str;
@@ -40,7 +45,7 @@ struct Model<'s> {
     random: StdRng,
     /// The index is the revision.
     steps: Vec<Step>,
-    /// The only lease that has not ended.
+    /// The lease of ordinary puts. All lower ones have ended.
     lease: u64,
     /// What has happened at least once, which shows that the seeds reach each outcome.
     seen: BTreeSet<&'static str>,
@@ -91,10 +96,26 @@ impl Model<'_> {
         self.commit(changes);
     }
 
+    /// Releases the lock, or lets one of the holders take it if it is free.
+    fn pass_lock(&mut self) {
+        let lease = *HOLDERS.choose(&mut self.random).unwrap();
+        let (request, content) = if self.steps[self.newest()].keys.contains_key(LOCK) {
+            (json!({"delete": {"key": LOCK}}), None)
+        } else {
+            (json!({"put": {"key": LOCK, "value": "held", "lease": lease}}), Some(("held".to_owned(), lease)))
+        };
+        self.store.node().post("/write", &request).ok();
+        self.commit(vec![(LOCK, content)]);
+    }
+
+    fn lease_at(&self, key: Key, revision: usize) -> u64 {
+        self.steps[revision].keys.get(key).map_or(0, |(_, lease)| *lease)
+    }
+
     fn replace_lease(&mut self) {
         if self.lease != 0 {
             self.store.node().post("/v3/lease/revoke", &json!({"ID": self.lease})).ok();
-            let leased = self.steps[self.newest()].keys.iter().filter(|(_, (_, lease))| *lease != 0);
+            let leased = self.steps[self.newest()].keys.iter().filter(|(_, (_, lease))| *lease == self.lease);
             self.commit(leased.map(|(key, _)| (*key, None)).collect());
         }
         self.lease += 1;
@@ -114,22 +135,29 @@ impl Model<'_> {
         let (selector, selected) = *SELECTORS.choose(&mut self.random).unwrap();
         let skips: bool = self.random.random();
         let flag = if skips { " --skip-changed" } else { "" };
-        let words = format!("--json undo {first}..{last}{selector}{flag}{source}");
+        let spares: bool = self.random.random();
+        let include = if spares { "" } else { " --include-leased" };
+        let words = format!("--json undo {first}..{last}{selector}{flag}{include}{source}");
 
         let is_covered = |key: &Key| self.steps[first..=last].iter().any(|step| step.changed.contains(key));
         let covered: Vec<Key> = selected.iter().copied().filter(is_covered).collect();
         let before = self.steps[first - 1].keys.clone();
         let differing = covered.iter().filter(|key| before.get(*key) != self.steps[compared].keys.get(*key));
+        let (spared, differing): (Vec<Key>, Vec<Key>) = differing.copied().partition(|key| {
+            spares && (self.lease_at(key, first - 1) != 0 || self.lease_at(key, compared) != 0)
+        });
         let (mut kept, mut undone): (Vec<Key>, Vec<Key>) =
-            differing.copied().partition(|key| self.has_changed(key, last));
-        let ended: Vec<Key> = undone
-            .extract_if(.., |key| before.get(key).is_some_and(|(_, lease)| ![0, self.lease].contains(lease)))
-            .collect();
+            differing.into_iter().partition(|key| self.has_changed(key, last));
+        let ended: Vec<Key> =
+            undone.extract_if(.., |key| (1..self.lease).contains(&self.lease_at(key, first - 1))).collect();
 
         let store = self.store;
         let writes = !undone.is_empty() && (skips || kept.is_empty());
         let child = if writes && self.random.random() {
-            let child = store.race(&words, "POST /write", 1, |_| self.write());
+            let child = store.race(&words, "POST /write", 1, |_| {
+                self.pass_lock();
+                self.write();
+            });
             let raced: Vec<Key> = undone.extract_if(.., |key| self.has_changed(key, compared)).collect();
             self.seen.extend((!raced.is_empty()).then_some(if skips {
                 "raced"
@@ -150,11 +178,16 @@ impl Model<'_> {
         }
         self.seen.extend((!kept.is_empty()).then_some(if skips { "skipped" } else { "refused" }));
         self.seen.extend((!ended.is_empty()).then_some("lease ended"));
+        self.seen.extend(spared.contains(&LOCK).then_some("lock spared"));
 
         let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
         let named =
             report["differences"].as_array().into_iter().flatten().map(|it| it["key"].as_str().unwrap());
-        assert_eq!(BTreeSet::from_iter(named), BTreeSet::from_iter(kept.into_iter().chain(ended)), "{words}");
+        assert_eq!(
+            BTreeSet::from_iter(named),
+            BTreeSet::from_iter([kept, ended, spared].concat()),
+            "{words}"
+        );
         self.assert_equal(&words);
     }
 
@@ -185,11 +218,17 @@ async fn run(seed: u64, rounds: usize, source: &str) -> BTreeSet<&'static str> {
     let random = StdRng::seed_from_u64(seed);
     let mut model = Model { store: &store, random, steps, lease: 0, seen: BTreeSet::new() };
     model.replace_lease();
+    for lease in HOLDERS {
+        store.node().post("/leases", &json!({"ttl_s": 3600, "lease": lease})).ok();
+    }
     store.record(|| {
         while model.newest() < 6 {
             model.write();
         }
         for _ in 0..rounds {
+            if model.random.random_bool(0.3) {
+                model.pass_lock();
+            }
             for _ in 0..model.random.random_range(0..3) {
                 model.write();
             }
@@ -215,7 +254,15 @@ async fn undos_from_the_history_agree_with_a_model() {
     }
     assert_eq!(
         seen,
-        BTreeSet::from(["lease ended", "raced", "raced and refused", "refused", "skipped", "undone"])
+        BTreeSet::from([
+            "lease ended",
+            "lock spared",
+            "raced",
+            "raced and refused",
+            "refused",
+            "skipped",
+            "undone"
+        ])
     );
 }
 
@@ -223,5 +270,5 @@ async fn undos_from_the_history_agree_with_a_model() {
 async fn undos_from_a_chain_agree_with_a_model() {
     // Each round waits for the chain, so there are too few to reach the rare outcomes.
     let seen = run(3, 40, " --backup chain/").await;
-    assert!(seen.is_superset(&BTreeSet::from(["refused", "skipped", "undone"])), "{seen:?}");
+    assert!(seen.is_superset(&BTreeSet::from(["lock spared", "refused", "skipped", "undone"])), "{seen:?}");
 }
