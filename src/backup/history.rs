@@ -4,6 +4,8 @@
 //!
 //! If some of the requested revisions are missing, the listing ends with an error.
 
+mod previous;
+
 use std::ops::ControlFlow;
 use std::path::Path;
 
@@ -12,6 +14,7 @@ use aspen_model::json::{ChangeKind, Encoding, FormError, HistoryForm, PastChange
 use aspen_model::{KeyRange, KeyValue, Revision, signed};
 use bytes::Bytes;
 
+pub use self::previous::{Change, PreviousValues};
 use crate::access::Access;
 use crate::chain::{self, Entry, Query};
 use crate::error::Error;

@@ -1,19 +1,20 @@
 //! `aspen history`: lists past changes of keys, from the cluster, a backup chain or a single backup.
 
+mod listing;
+
 use aspen_backup::Error;
 use aspen_backup::chain::is_chain;
 use aspen_backup::error::chain::ChainError;
-use aspen_backup::history::{self, Event, Window};
-use aspen_backup::rows::Rows;
+use aspen_backup::history::{self, Window};
+use aspen_backup::rows::{At, Rows};
 use aspen_backup::selection::{Selection, Selector};
-use aspen_client::KvClient;
-use aspen_model::json::PastChangeForm;
-use aspen_model::{KeyRange, KeyValue, Revision};
+use aspen_client::{ClientError, KvClient};
+use aspen_model::{KeyRange, Revision};
 
+use self::listing::Listing;
 use super::args::HistoryArgs;
-use super::colour::{BAD, GOOD};
 use super::error::{CliError, Exit};
-use super::output::{Encoded, Leased, Terminal, cell, readable, time_of};
+use super::output::Terminal;
 use crate::hints::Reach;
 use crate::restore::undo_command;
 use crate::stored::{Stored, with_backup};
@@ -25,20 +26,26 @@ pub(super) async fn run(
     reach: &Reach,
     args: HistoryArgs,
 ) -> Result<Exit, CliError> {
-    let key = kv::bytes(args.key.clone());
-    let selector = if args.prefix { Selector::Prefix(key) } else { Selector::Key(key) };
+    let selector = match args.key.clone().or(args.named_key.clone()).map(kv::bytes) {
+        Some(key) if !args.prefix => Selector::Key(key),
+        prefix => Selector::Prefix(prefix.unwrap_or_default()),
+    };
     let range = selector.range();
+    let is_one_key = range.is_key();
     let stored = Stored::offline(terminal, &args.offline);
-    let mut listing = Listing { terminal, args: &args, has_any: false, lacks_times: false };
+    let mut listing = Listing::new(terminal, &args);
     match stored {
-        Some(stored) if is_chain(stored.path) => listing.of_chain(&stored, &range.into())?,
-        Some(stored) => listing.of_backup(&stored, range.into()).await?,
-        None => listing.of_cluster(client, &range).await?,
+        Some(stored) if is_chain(stored.path) => {
+            Box::pin(of_chain(&mut listing, &stored, range.into())).await?
+        }
+        Some(stored) => Box::pin(of_backup(&mut listing, &stored, range.into())).await?,
+        None => Box::pin(of_cluster(&mut listing, client, &range)).await.map_err(explain)?,
     }
-    if !listing.has_any {
-        listing.remark("no changes were found");
-    } else if !terminal.is_json() && args.offline.backup.as_deref().is_none_or(is_chain) {
-        let undo = undo_command("REVISION", &[selector]);
+    listing.conclude();
+    let (has_any, has_leases) = (listing.count > 0, listing.has_leases);
+    if has_any && !terminal.is_json() && args.offline.backup.as_deref().is_none_or(is_chain) {
+        // A prefix may also hold locks, so only the undo of a single key is suggested with the flag.
+        let undo = undo_command("REVISION", &[selector]).switch("--include-leased", is_one_key && has_leases);
         let undo = reach.aspen(&with_backup(undo, args.offline.backup.as_deref(), &args.offline.source));
         terminal.flush()?;
         terminal.note_with_keys(&format!("to take back one of these changes, use: {undo}"));
@@ -46,88 +53,99 @@ pub(super) async fn run(
     Ok(Exit::Done)
 }
 
-struct Listing<'a, 't> {
-    terminal: &'a mut Terminal<'t>,
-    args: &'a HistoryArgs,
-    has_any: bool,
-    lacks_times: bool,
+async fn of_cluster(
+    listing: &mut Listing<'_, '_>,
+    client: &KvClient,
+    range: &KeyRange,
+) -> Result<(), CliError> {
+    let HistoryArgs { from, since, rev, at, keys_only, .. } = *listing.args;
+    let after = match past::revision(client, from.map(|from| from - 1), since).await {
+        Err(error) if error.body().code == "time_too_old" => None,
+        after => after?,
+    };
+    let through = match past::revision(client, rev, at).await {
+        Err(error) if error.body().code == "future_time" => None,
+        through => through?,
+    };
+    let window = Window { after, through };
+    listing.begin(window);
+    match history::of_cluster(client, range, window, keys_only, |event| listing.add(event)).await {
+        Err(CliError::Client(error)) => return Err(past::explain(error).into()),
+        listed => listed?,
+    }
+    let start = match listing.start_of_diff() {
+        Some(revision) => Some(read_start(client, range, revision).await?),
+        None => None,
+    };
+    listing.print_held(start).await?;
+    if listing.lacks_times {
+        listing.remark(
+            "changes have no time if they were made before cluster version 4, or while the clock was wrong",
+        );
+    }
+    Ok(())
 }
 
-impl Listing<'_, '_> {
-    async fn of_cluster(&mut self, client: &KvClient, range: &KeyRange) -> Result<(), CliError> {
-        let HistoryArgs { from, since, rev, at, keys_only, .. } = *self.args;
-        let after = match past::revision(client, from.map(|from| from - 1), since).await {
-            Err(error) if error.body().code == "time_too_old" => None,
-            after => after?,
-        };
-        let window = Window { after, through: past::revision(client, rev, at).await? };
-        match history::of_cluster(client, range, window, keys_only, |event| self.add(event)).await {
-            Err(CliError::Client(error)) => return Err(past::explain(error).into()),
-            listed => listed?,
-        }
-        if self.lacks_times {
-            self.remark("changes have no time if they were made before cluster version 4, or while the clock was wrong");
-        }
-        Ok(())
+/// Reads the keys at `revision`, or else at the next one. A compaction keeps the changes of its own revision, but not
+/// the state before them.
+async fn read_start<'c>(
+    client: &'c KvClient,
+    range: &KeyRange,
+    revision: Revision,
+) -> Result<Rows<'c>, Error> {
+    let read = |revision| Rows::of_cluster(client, range.clone().into(), At::Revision(revision).into());
+    match read(revision).await {
+        Err(Error::Client(error)) if error.code() == "compacted" => read(revision.next()).await,
+        rows => rows,
     }
+}
 
-    fn of_chain(&mut self, stored: &Stored<'_>, selection: &Selection) -> Result<(), CliError> {
-        let HistoryArgs { from, since, rev, at, .. } = *self.args;
-        let after = match stored.revision(self.terminal, from.map(|from| from - 1), since) {
-            Err(Error::Chain(ChainError::TooEarly { .. })) => None,
-            after => after?,
-        };
-        let window = Window { after, through: stored.revision(self.terminal, rev, at)? };
-        let last =
-            history::of_chain(stored.path, &stored.access, selection, window, |event| self.add(event))?;
-        self.remark(&format!("read the chains up to revision {last}"));
-        Ok(())
-    }
-
-    async fn of_backup(&mut self, stored: &Stored<'_>, selection: Selection) -> Result<(), CliError> {
-        let HistoryArgs { from, since, rev, at, .. } = *self.args;
-        // A single backup, unlike a chain of backups, cannot be read at a chosen time or revision. If the user gave a time or
-        // revision anyway, `stored.verified` returns an error.
-        let source = stored.verified(self.terminal, rev.or(from), at.or(since), &selection)?;
-        history::of_backup(Rows::of_backup(&source, selection)?, |event| self.add(event)).await
-    }
-
-    fn add(&mut self, event: Event) -> Result<(), CliError> {
-        match event {
-            Event::Start(Revision(0 | 1)) => {}
-            Event::Start(revision) if self.args.offline.backup.is_some() => self.remark(&format!(
-                "the full backup of revision {revision} has only the last put of each key, and no times or deletes"
-            )),
-            Event::Start(revision) => self.remark(&format!("the changes before revision {revision} are compacted")),
-            Event::Change { mut row, time_ms } => {
-                self.has_any = true;
-                self.lacks_times |= time_ms.is_none();
-                if self.args.keys_only {
-                    row.value.clear();
-                }
-                self.print(&row, time_ms)?;
-            }
+async fn of_chain(
+    listing: &mut Listing<'_, '_>,
+    stored: &Stored<'_>,
+    selection: Selection,
+) -> Result<(), CliError> {
+    let HistoryArgs { from, since, rev, at, .. } = *listing.args;
+    let after = match stored.revision(listing.terminal, from.map(|from| from - 1), since) {
+        Err(Error::Chain(ChainError::TooEarly { .. })) => None,
+        after => after?,
+    };
+    let window = Window { after, through: stored.revision(listing.terminal, rev, at)? };
+    listing.begin(window);
+    // The changes around a gap in the chains are printed before the gap is reported.
+    let last = history::of_chain(stored.path, &stored.access, &selection, window, |event| listing.add(event));
+    let start = match listing.start_of_diff() {
+        Some(Revision(revision)) => {
+            let source = stored.verified(listing.terminal, Some(revision), None, &selection)?;
+            Some(Rows::of_backup(&source, selection)?)
         }
-        Ok(())
-    }
+        None => None,
+    };
+    let printed = listing.print_held(start).await;
+    listing.remark(&format!("read the chains up to revision {}", last?));
+    printed
+}
 
-    fn print(&mut self, row: &KeyValue, time_ms: Option<u64>) -> Result<(), CliError> {
-        if self.terminal.is_json() {
-            let form = Encoded::new(|encoding| PastChangeForm::new(row, time_ms, encoding))?;
-            return self.terminal.json(&Leased::new(form, row.lease.cast_unsigned()));
-        }
-        let time = time_ms.map_or_else(|| "-".to_owned(), time_of);
-        let value = (!row.value.is_empty()).then(|| format!("  {}", cell(&row.value)));
-        let kind = if row.version == 0 { (BAD, "delete") } else { (GOOD, "put   ") };
-        let rest = format!("  {}{}", readable(&row.key), value.unwrap_or_default());
-        self.terminal.highlighted(&format!("{time:20}  {}  ", row.mod_revision), kind, &rest)
-    }
+async fn of_backup(
+    listing: &mut Listing<'_, '_>,
+    stored: &Stored<'_>,
+    selection: Selection,
+) -> Result<(), CliError> {
+    let HistoryArgs { from, since, rev, at, .. } = *listing.args;
+    // A single backup, unlike a chain of backups, cannot be read at a chosen time or revision. If the user gave a time or
+    // revision anyway, `stored.verified` returns an error.
+    let source = stored.verified(listing.terminal, rev.or(from), at.or(since), &selection)?;
+    history::of_backup(Rows::of_backup(&source, selection.clone())?, |event| listing.add(event)).await?;
+    let start = listing.start_of_diff().map(|_| Rows::of_backup(&source, selection)).transpose()?;
+    listing.print_held(start).await
+}
 
-    fn remark(&mut self, text: &str) {
-        if !self.terminal.is_json() {
-            // If this flush fails, the command's final flush reports the error.
-            self.terminal.flush().ok();
-            self.terminal.note(text);
-        }
+/// Extends the advice for a missing permission, because a period without a key covers all keys.
+fn explain(mut failure: CliError) -> CliError {
+    if let CliError::Client(ClientError::Refused { error, .. }) = &mut failure
+        && error.code == "permission_denied"
+    {
+        error.action = format!("select only your own keys with --prefix, or {}", error.action);
     }
+    failure
 }

@@ -1,6 +1,7 @@
 //! Arguments of the commands about keys, leases, locks and elections.
 
 use std::ffi::OsString;
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -128,26 +129,37 @@ pub struct RangeArgs {
 /// Arguments of `aspen history`.
 #[derive(Debug, Args)]
 pub struct HistoryArgs {
-    /// The key, or the prefix
-    pub key: OsString,
+    /// The key, or the prefix [default: all keys, if you pass a period or --limit]
+    #[arg(required_unless_present_any = ["named_key", "from", "since", "rev", "at", "limit"])]
+    pub key: Option<OsString>,
+    /// Another way to pass the key, as in `aspen undo`
+    #[arg(long = "key", value_name = "KEY", conflicts_with_all = ["key", "prefix"])]
+    pub named_key: Option<OsString>,
     /// List the changes of all keys with the prefix KEY
-    #[arg(long)]
+    #[arg(long, requires = "key")]
     pub prefix: bool,
     /// Start at this revision (inclusive)
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
     pub from: Option<u64>,
-    /// Start at this time, such as 2026-03-01T12:00:00Z, or 10m for ten minutes ago
-    #[arg(long, value_name = "TIME", conflicts_with = "from")]
+    /// Start at this time, such as 14:05 (today, in this machine's zone), 2026-03-01T12:00:00Z, or 10m for ten minutes ago
+    #[arg(long, value_name = "TIME", conflicts_with = "from", value_parser = Moment::or_time_of_day)]
     pub since: Option<Moment>,
     /// Stop at this revision (inclusive)
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
     pub rev: Option<u64>,
     /// Stop at the start of this second
-    #[arg(long, value_name = "TIME", conflicts_with = "rev")]
+    #[arg(long, value_name = "TIME", conflicts_with = "rev", value_parser = Moment::or_time_of_day)]
+    #[arg(visible_alias = "until")]
     pub at: Option<Moment>,
     /// Leave the values out
     #[arg(long)]
     pub keys_only: bool,
+    /// List only the newest COUNT changes
+    #[arg(long, value_name = "COUNT")]
+    pub limit: Option<NonZeroUsize>,
+    /// Show what each change did to the value: - marks the lines that it removed, and + those that it added
+    #[arg(long, conflicts_with = "keys_only")]
+    pub diff: bool,
     /// A backup in place of the cluster.
     #[command(flatten)]
     pub offline: OfflineArgs,

@@ -4,7 +4,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use aspen_model::clock::whole_second_ms;
-use chrono::{DateTime, NaiveDateTime};
+use chrono::{DateTime, Local, NaiveDateTime, NaiveTime, TimeZone};
 
 use super::duration;
 
@@ -25,6 +25,26 @@ impl Moment {
             Self::Ago(ago) => now_ms.saturating_sub(u64::try_from(ago.as_millis()).unwrap_or(u64::MAX)),
         })
     }
+
+    /// Parses a moment, or a time of day such as `14:05`. That means today in this machine's zone, or in UTC if it
+    /// ends with `Z`. Commands that write do not accept it, because the user may have meant another zone.
+    pub(super) fn or_time_of_day(text: &str) -> Result<Self, &'static str> {
+        let now = Local::now();
+        let today = match text.strip_suffix('Z') {
+            Some(text) => parse_time_of_day(text).map(|time| on_day(&now.to_utc(), time)),
+            None => parse_time_of_day(text).map(|time| on_day(&now, time)),
+        };
+        today.unwrap_or_else(|| text.parse())
+    }
+}
+
+fn parse_time_of_day(text: &str) -> Option<NaiveTime> {
+    ["%T", "%R"].iter().find_map(|format| NaiveTime::parse_from_str(text, format).ok())
+}
+
+fn on_day(day: &DateTime<impl TimeZone>, time: NaiveTime) -> Result<Moment, &'static str> {
+    let time_ms = day.with_time(time).single().and_then(|time| u64::try_from(time.timestamp_millis()).ok());
+    time_ms.map(Moment::At).ok_or("today's clock change skips or repeats this time: pass it in UTC, with a Z")
 }
 
 impl FromStr for Moment {
@@ -69,6 +89,20 @@ fn parse_time_ms(text: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn time_of_day_is_on_the_local_day() {
+        let now = DateTime::parse_from_rfc3339("2026-03-02T01:00:00+09:00").unwrap();
+        for (text, meant) in [("0:05", "2026-03-01T15:05Z"), ("14:05:30", "2026-03-02T05:05:30Z")] {
+            assert_eq!(on_day(&now, parse_time_of_day(text).unwrap()), meant.parse::<Moment>());
+        }
+        for text in ["14:05", "14:05:30Z", "10m", "2026-03-01T12:00Z"] {
+            assert!(Moment::or_time_of_day(text).is_ok(), "{text}");
+        }
+        for text in ["25:00", "14", "14:05pm"] {
+            assert!(Moment::or_time_of_day(text).is_err(), "{text}");
+        }
+    }
 
     #[test]
     fn times_need_a_zone_and_durations_a_unit() {

@@ -1,6 +1,7 @@
 //! `aspen restore --prefix`, and the commands that are built from its parts, against real nodes.
 
 mod export;
+mod history;
 mod offline;
 mod selection;
 mod undo;
