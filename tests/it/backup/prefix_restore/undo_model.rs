@@ -172,6 +172,9 @@ impl Model<'_> {
         let output = child.wait_with_output().unwrap();
         let fails = covered.is_empty() || !(skips || kept.is_empty());
         assert_eq!(output.status.code(), Some(fails.into()), "{words}: {output:?}");
+        for line in str::from_utf8(&output.stderr).unwrap().lines() {
+            assert!(line.parse::<Value>().is_ok(), "{words}: {line}");
+        }
         if !fails {
             self.seen.extend((!undone.is_empty()).then_some("undone"));
             self.commit(undone.iter().map(|key| (*key, before.get(key).cloned())).collect());
