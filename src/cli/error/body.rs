@@ -1,0 +1,262 @@
+//! The stable code of each error, and the advice that is printed with it.
+
+use aspen_client::{BuildError, ClientError};
+use aspen_model::json::ErrorBody;
+use rustix::io::Errno;
+
+use super::CliError;
+use crate::hints::quoted;
+use crate::local_node::LocalNode;
+
+/// The advice printed for a missing or wrong token. It replaces the node's advice, which mentions an HTTP header instead of the
+/// command's flags.
+const TOKEN_ACTION: &str =
+    "pass the file that contains the token with --token-file FILE, or set ASPEN_TOKEN_FILE";
+
+/// The advice printed if the token file holds a ticket (the credential for `aspen connect`) instead of a bearer token.
+const TICKET_ACTION: &str = "get a token from `aspen client add NAME --token` on a member. A client ticket opens a tunnel instead, with `aspen connect --ticket-file FILE`";
+
+/// The advice that is printed with a rejected login or token if the cluster has user authentication enabled.
+const USER_ACTION: &str = "log in with --user NAME and that user's current password, or pass the token of the node or a client with --token-file FILE";
+
+/// The advice printed if `aspen init` finds the client port closed.
+const INIT_ACTION: &str = "check the address, and the node with `systemctl status aspen`. Nodes with initial_cluster need no init, and open their client ports only once they have a cluster. To let them form a new, empty one, remove bootstrap = \"manual\" from the settings of all of them, and reload them";
+
+impl CliError {
+    /// Returns the error in the format of the HTTP API's errors.
+    pub(crate) fn body(&self) -> ErrorBody {
+        let (code, action) = match self {
+            Self::Client(ClientError::Refused { error, outcome_unknown: None, .. }) => {
+                let mut body = ErrorBody::clone(error);
+                match body.code.as_str() {
+                    "unauthorized" => {
+                        body.action =
+                            format!("{TOKEN_ACTION}. If authentication is enabled, --user NAME works too");
+                    }
+                    "unauthenticated" => body.action = USER_ACTION.to_owned(),
+                    _ => {}
+                }
+                return body;
+            }
+            Self::Client(error) if is_refused_locally(error) => (
+                error.code(),
+                "check the address, and run `systemctl status aspen` to see whether the node on this machine is running or still waits for its cluster",
+            ),
+            Self::NotReady { .. } => {
+                ("not_ready", "check the node with `systemctl status aspen` and `journalctl -u aspen`")
+            }
+            Self::Client(error) => (error.code(), error.action()),
+            Self::Limit(error) => (error.code(), error.action()),
+            Self::Form(error) => (error.code(), error.action()),
+            Self::Build(BuildError::NoAddress) => ("no_address", "pass the address of a member with --addr"),
+            Self::Build(BuildError::SeveralClusters { .. }) => (
+                "several_clusters",
+                "pass addresses of only one cluster. If all of them now belong to one cluster, confirm its ID once: `aspen --cluster-id ID status`",
+            ),
+            Self::Build(BuildError::Tls(_)) => ("bad_tls_file", "check --ca-cert, --cert and --cert-key"),
+            Self::Connect(error) => error.code_and_action(),
+            Self::Backup(error) => return error.body(),
+            Self::NoPassword(error) => ("bad_input", error.action()),
+            Self::Edit(error) => error.code_and_action(),
+            Self::Unsaved { path, source } => {
+                let mut cause = source.body();
+                cause.details.insert("file".to_owned(), path.display().to_string().into());
+                return ErrorBody { message: self.to_string(), ..cause };
+            }
+            Self::KeyExists { .. } => ("key_exists", "to overwrite it, leave out --if-absent"),
+            Self::LockHeld { action, .. } => ("lock_held", *action),
+            Self::Token(_) => ("bad_token", TOKEN_ACTION),
+            Self::TicketAsToken { source, .. } => {
+                let action = TICKET_ACTION.to_owned();
+                return ErrorBody { message: self.to_string(), action, ..source.body() };
+            }
+            Self::LocalNode(error) => {
+                return ErrorBody::new(
+                    "bad_input",
+                    self.to_string(),
+                    &error.action("another copy of the cluster secret with --cluster-secret-file"),
+                );
+            }
+            Self::WithoutLocalFile { problem, source } => {
+                let action = problem.action("what the node requires with --addr, --ca-cert and --token-file");
+                return ErrorBody { message: self.to_string(), action, ..source.body() };
+            }
+            Self::TokenExists { .. } => {
+                ("file_exists", "delete that file, or pass another directory with --out")
+            }
+            Self::ClientDirectory { .. } => ("bad_output", "pass a writable directory with --out"),
+            Self::TokenUnsaved { .. } => (
+                "bad_output",
+                "run `aspen client revoke NAME`, and add the client again with another directory",
+            ),
+            Self::EmptyPrefix => ("empty_prefix", "to delete every key, run `aspen del --all`"),
+            Self::NoSuchKey { .. } => ("no_such_key", "list the existing keys with `aspen range`"),
+            Self::NoSuchPastKey { range, .. } => {
+                let action = format!("list the keys of that revision with `{range}`");
+                return ErrorBody::new("no_such_key", self.to_string(), &action);
+            }
+            Self::Input { .. } => ("bad_input", "pass a readable file, or - for standard input"),
+            Self::InputTooLarge { .. } => ("input_too_large", "split it over several keys or writes"),
+            Self::UnknownMember { .. } => {
+                ("unknown_node", "pass an ID or a name that `aspen member list` shows")
+            }
+            Self::AmbiguousName { .. } => {
+                ("ambiguous_name", "pass the node ID; `aspen member list` shows each member's addresses")
+            }
+            Self::BackupToTerminal => ("bad_output", "pipe the output to a program, or pass a file"),
+            Self::Txn(_) => ("bad_json", "correct the JSON; `aspen txn --help` has an example"),
+            Self::TxnAsText(_) => (
+                "bad_json",
+                "write the transaction as JSON, not in the text format of etcdctl; `aspen txn --help` has an example",
+            ),
+            Self::OneToInit { .. } => {
+                ("too_many_addresses", "pass only the address of the first member with --addr")
+            }
+            Self::NoNodeToInit(source) => {
+                return ErrorBody { action: INIT_ACTION.to_owned(), ..source.body() };
+            }
+            Self::NewIdToInit => (
+                "cluster_id_to_init",
+                "to bootstrap a new cluster, omit --cluster-id and unset ASPEN_CLUSTER_ID",
+            ),
+            Self::SecondCluster { .. } => (
+                "second_cluster",
+                "the node has probably lost its data directory. Put the directory back, or run `aspen member remove ID` and `aspen ticket new` on another member, and start this node on an empty directory with `aspen-node --join TICKET`. To bootstrap a new cluster anyway, run `aspen init --force`",
+            ),
+            Self::WouldReplace { .. } => (
+                "not_empty",
+                "back up the cluster first, then repeat the command with --replace. To bring back only some keys, add --prefix instead. To take back one change, use `aspen undo`",
+            ),
+            Self::FileChanged { .. } => ("bad_backup", "try again when no process is writing to the file"),
+            Self::Program { .. } => {
+                ("no_program", "check that the command after -- is installed and executable")
+            }
+            Self::Lost { .. } => (
+                "lost",
+                "check with `aspen status` that the cluster is reachable and serving, then try again",
+            ),
+            Self::SuspendedTooLong { .. } => {
+                ("lost", "run the command again; a longer --ttl allows a longer pause")
+            }
+            Self::OldStore { action, .. } => ("old_store", *action),
+            Self::SourceTlsFile(_) => {
+                ("bad_tls_file", "check --source-ca-cert, --source-cert and --source-cert-key")
+            }
+            Self::Uncopyable { source, .. } => (
+                source.code(),
+                "change or delete that key in the source, and try again with an empty cluster",
+            ),
+            Self::ChangedInBoth => (
+                "changed_in_both",
+                "stop the applications that write to this cluster, empty it, and try again",
+            ),
+            Self::Behind { url, revision, source } if matches!(**source, Self::ChangedInBoth) => {
+                let url = quoted(url);
+                let from = revision + 1;
+                let action = format!(
+                    "list the missing changes with `etcdctl --endpoints {url} watch --prefix '' --rev {from}`; ignore keys whose leases expired in the source"
+                );
+                return ErrorBody { message: self.to_string(), action, ..source.body() };
+            }
+            Self::Behind { .. } => (
+                "behind",
+                "if the source has changed since that revision, import it again into a new cluster; one that was only emptied may not keep the revisions",
+            ),
+            Self::NotEmpty => (
+                "not_empty",
+                "pass an empty cluster with --addr, or delete all keys of this one with `aspen del --all`",
+            ),
+            Self::SameCluster { .. } => {
+                ("same_cluster", "pass the destination with --addr, and the source as the argument of import")
+            }
+            Self::ReplaceOfEmptyPrefix => (
+                "empty_prefix",
+                "name a prefix, or omit --replace to bring back only the missing keys. An import also has --overwrite, which deletes no key",
+            ),
+            Self::NothingToRestore { .. } | Self::NothingDeleted { .. } => (
+                "no_such_key",
+                "check the prefix, or choose a time, revision or backup from before the deletion",
+            ),
+            Self::TooLargeToRestore { .. } => {
+                ("request_too_large", "raise kv.max_request_bytes on all members, and repeat the command")
+            }
+            Self::UndoOfEmptyPrefix => ("empty_prefix", "name a prefix, or omit it to undo all keys"),
+            Self::NothingToUndo { .. } => ("no_such_key", "find the revision with `aspen history`"),
+            Self::CannotUndo { action, source } => {
+                let action = (*action).to_owned();
+                return ErrorBody { message: self.to_string(), action, ..source.body() };
+            }
+            Self::ForeignChain { .. } => (
+                "bad_backup",
+                "pass a chain of this cluster, or copy keys from that one with `aspen restore DIRECTORY --prefix PREFIX --rev REVISION`",
+            ),
+            Self::ChangedSince { .. } => (
+                "changed_since",
+                "add --skip-changed to keep the listed keys and undo the others. To take back the later write too, undo a range up to its revision, and select the keys with --key, because a range covers the writes of all clients",
+            ),
+            Self::ChangedMeanwhile { .. } => ("changed_meanwhile", "see `aspen history` for those keys"),
+            Self::Drift { .. } => (
+                "drift",
+                "import the file with --replace, or export the prefix again. An import changes no key that has a lease",
+            ),
+            Self::PartlyRestored { command, revision, previous, source, .. } => {
+                let mut cause = source.body();
+                cause.details.insert("source_revision".to_owned(), (*revision).into());
+                cause.details.insert("previous_revision".to_owned(), (*previous).into());
+                let mut action = format!("{}. To finish it, repeat the command", cause.action);
+                let revision = revision.filter(|_| *command == "restore");
+                action
+                    .extend(revision.map(|revision| format!(", with --rev {revision} in place of any --at")));
+                return ErrorBody { message: self.to_string(), action, ..cause };
+            }
+            Self::WritesInterrupted => ("outcome_unknown", "add --dry-run to see which keys still differ"),
+            Self::ReversedWindow { .. } => {
+                ("bad_input", "pass the start with --at or --rev, and the end with --until or --until-rev")
+            }
+            Self::Interrupted => ("interrupted", "repeat the command to restart the restore"),
+            Self::ImportInterrupted => ("interrupted", "repeat the command to restart the import"),
+            Self::WouldExpose => (
+                "bad_input",
+                "add --users add to bring back its users and authentication, including revoked credentials, or --users skip to leave the keys open",
+            ),
+            Self::CatalogUnsupported { .. } => (
+                "cluster_version",
+                "upgrade all members, and run `aspen upgrade finalize`. To restore only the keys, add --users skip --bump-revision",
+            ),
+            Self::ImportTooLarge { .. } => ("disk_full", "give that member more disk space, and try again"),
+            Self::Password(_) => {
+                ("bad_input", "pass a file that contains only the password, and that only you can read")
+            }
+            Self::Bench(_) => {
+                ("no_load", "check with `aspen status` that the nodes are serving and accept this client")
+            }
+            Self::Quoting { .. } => (
+                "bad_quoting",
+                r"put a backslash before a special character, as in \' or \$, and write other bytes as \x01 to \xff",
+            ),
+            Self::Editor(_) => {
+                ("bad_terminal", "run a single command instead of the shell, such as `aspen status`")
+            }
+            Self::Output(_) | Self::BackupCutOff(_) => {
+                ("bad_output", "check the file or pipe that receives the output")
+            }
+        };
+        let mut body = ErrorBody::new(code, self.to_string(), action);
+        if let Self::Client(ClientError::OtherCluster { address, asked, found, is_remembered, .. }) = self {
+            body.details.insert("asked".to_owned(), asked.to_string().into());
+            body.details.insert("own".to_owned(), found.to_string().into());
+            if *is_remembered {
+                let address = quoted(address.to_string());
+                body.action += &format!(": `aspen --addr {address} --cluster-id {found} status`");
+            }
+        }
+        body
+    }
+}
+
+/// Whether `error` says that only one address was tried, that it is on this machine, and that it refused the connection.
+fn is_refused_locally(error: &ClientError) -> bool {
+    let ClientError::Unreachable { tried, reason, outcome_unknown: None, .. } = error else { return false };
+    reason.contains(&Errno::CONNREFUSED.to_string())
+        && matches!(&tried[..], [only] if only.is_loopback() || *only == LocalNode::find().unwrap_or_default().address())
+}

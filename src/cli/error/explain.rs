@@ -1,0 +1,61 @@
+//! Finds the likely cause of an error in the command's circumstances, such as its token file.
+
+use std::path::PathBuf;
+
+use aspen_client::ClientError;
+use aspen_transport::ticket::is_ticket;
+use rustix::io::Errno;
+
+use super::CliError;
+use crate::args::Globals;
+use crate::local_node::error::LocalNodeError;
+
+impl CliError {
+    /// If this error says that the token was refused, checks whether `token_file` holds a ticket instead of a token. If so,
+    /// returns an error that names this mistake.
+    pub(crate) fn explain_ticket(self, token_file: Option<PathBuf>) -> Self {
+        let is_refused = match &self {
+            Self::Client(error) => matches!(error.code(), "unauthorized" | "unauthenticated"),
+            _ => false,
+        };
+        // Only a regular file is checked, because a pipe cannot be read a second time.
+        let Some(path) = token_file.filter(|path| is_refused && path.is_file()) else { return self };
+        if std::fs::read_to_string(&path).is_ok_and(|text| is_ticket(&text)) {
+            return Self::TicketAsToken { path, source: Box::new(self) };
+        }
+        self
+    }
+
+    /// If an unusable file of the local node can have caused this error, returns an error that names that file.
+    pub(crate) fn explain_local_node(self, globals: &Globals) -> Self {
+        let Some(problem) = globals.local_problem() else { return self };
+        let lacks_address = matches!(problem, LocalNodeError::Settings { .. });
+        let is_cause = match &self {
+            Self::Client(error) if error.is_outcome_unknown() => false,
+            Self::Client(ClientError::Unreachable { reason, .. }) => {
+                lacks_address || reason.contains("invalid peer certificate")
+            }
+            Self::Client(error) if matches!(error.code(), "unauthorized" | "unauthenticated") => {
+                globals.token_file.is_none() && globals.login.is_none()
+            }
+            Self::Client(error) => error.code() == "tls_required",
+            Self::NotReady { .. } | Self::NoNodeToInit(_) => lacks_address,
+            _ => false,
+        };
+        if is_cause { Self::WithoutLocalFile { problem, source: Box::new(self) } } else { self }
+    }
+
+    /// If `aspen init` has reached no node, returns an error whose advice covers nodes that wait for each other.
+    pub(crate) fn explain_init(self) -> Self {
+        match &self {
+            Self::Client(ClientError::Unreachable { reason, outcome_unknown: None, .. })
+                if [Errno::CONNREFUSED, Errno::NOENT]
+                    .iter()
+                    .any(|cause| reason.contains(&cause.to_string())) =>
+            {
+                Self::NoNodeToInit(Box::new(self))
+            }
+            _ => self,
+        }
+    }
+}
