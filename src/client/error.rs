@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::Address;
 use crate::codes::NO_QUORUM;
 use crate::unix_socket::{denial, is_denial};
+use crate::unreached::Unreached;
 
 /// Codes whose error message already says that the outcome is unknown.
 const UNKNOWN_OUTCOME_CODES: [&str; 2] = ["outcome_unknown", "timeout"];
@@ -205,7 +206,7 @@ impl ClientError {
                 "add this user to the socket's group and log in again, or use sudo. The node's setting `unix_socket_group` gives the socket a group"
             }
             Self::Unreachable { tried, reason, .. }
-                if tried.iter().any(Address::has_tls) && !is_absence(reason) =>
+                if tried.iter().any(Address::has_tls) && Unreached::of(reason).may_be_tls() =>
             {
                 "check that the nodes serve TLS at these addresses, that their CA is trusted (--ca-cert), and that they accept this client's certificate if they require one (--cert)"
             }
@@ -275,11 +276,6 @@ impl ClientError {
         }
         self
     }
-}
-
-/// Whether `reason`, the message of a failed attempt, shows that no server answered. TLS cannot be the cause then.
-fn is_absence(reason: &str) -> bool {
-    ["tcp connect error", "dns error", "timed out"].iter().any(|cause| reason.contains(cause))
 }
 
 fn each(known: &[(Address, ClusterId)]) -> String {

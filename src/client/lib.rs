@@ -42,6 +42,8 @@ pub mod text;
 pub mod tls;
 pub mod token;
 mod unix_socket;
+#[doc(hidden)]
+pub mod unreached;
 mod usage;
 mod users;
 mod watch;

@@ -31,6 +31,7 @@ use crate::login::Login;
 use crate::retry::Attempt;
 use crate::tls::{CONNECT_TIMEOUT_MS, Connector, refuses_certificate};
 use crate::token::HttpToken;
+use crate::unreached::{CONNECT_TIMED_OUT, REQUEST_TIMED_OUT};
 
 /// Default time after which a call fails if no address accepts connections. It is longer than a node's restart, so that programs
 /// which use this library survive one.
@@ -264,9 +265,9 @@ impl Http {
         match tokio::time::timeout_at(until, exchange).await {
             Ok(Ok(attempt) | Err(attempt)) => attempt,
             Err(_) if connection.connection_metadata().is_none() => {
-                Attempt::NotSent { reason: "the connection attempt timed out".to_owned() }
+                Attempt::NotSent { reason: CONNECT_TIMED_OUT.to_owned() }
             }
-            Err(_) => Attempt::NoAnswer { reason: "the request timed out".to_owned() },
+            Err(_) => Attempt::NoAnswer { reason: REQUEST_TIMED_OUT.to_owned() },
         }
     }
 

@@ -1,8 +1,8 @@
 //! The stable code of each error, and the advice that is printed with it.
 
+use aspen_client::unreached::Unreached;
 use aspen_client::{BuildError, ClientError};
 use aspen_model::json::ErrorBody;
-use rustix::io::Errno;
 
 use super::CliError;
 use crate::hints::quoted;
@@ -257,6 +257,6 @@ impl CliError {
 /// Whether `error` says that only one address was tried, that it is on this machine, and that it refused the connection.
 fn is_refused_locally(error: &ClientError) -> bool {
     let ClientError::Unreachable { tried, reason, outcome_unknown: None, .. } = error else { return false };
-    reason.contains(&Errno::CONNREFUSED.to_string())
+    Unreached::of(reason) == Unreached::Refused
         && matches!(&tried[..], [only] if only.is_loopback() || *only == LocalNode::find().unwrap_or_default().address())
 }

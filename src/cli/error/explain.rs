@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use aspen_client::ClientError;
+use aspen_client::unreached::Unreached;
 use aspen_transport::ticket::is_ticket;
-use rustix::io::Errno;
 
 use super::CliError;
 use crate::args::Globals;
@@ -33,7 +33,7 @@ impl CliError {
         let is_cause = match &self {
             Self::Client(error) if error.is_outcome_unknown() => false,
             Self::Client(ClientError::Unreachable { reason, .. }) => {
-                lacks_address || reason.contains("invalid peer certificate")
+                lacks_address || Unreached::of(reason) == Unreached::Certificate
             }
             Self::Client(error) if matches!(error.code(), "unauthorized" | "unauthenticated") => {
                 globals.token_file.is_none() && globals.login.is_none()
@@ -49,9 +49,7 @@ impl CliError {
     pub(crate) fn explain_init(self) -> Self {
         match &self {
             Self::Client(ClientError::Unreachable { reason, outcome_unknown: None, .. })
-                if [Errno::CONNREFUSED, Errno::NOENT]
-                    .iter()
-                    .any(|cause| reason.contains(&cause.to_string())) =>
+                if matches!(Unreached::of(reason), Unreached::Refused | Unreached::NoSocket) =>
             {
                 Self::NoNodeToInit(Box::new(self))
             }

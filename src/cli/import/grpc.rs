@@ -75,6 +75,16 @@ impl Failure {
         }
     }
 
+    /// Whether etcd says that the user lacks a permission.
+    pub(super) fn is_permission_denied(&self) -> bool {
+        matches!(self, Self::Refused(message) | Self::Ambiguous(message) if message.contains("permission denied"))
+    }
+
+    /// Whether etcd has refused a login because its authentication is disabled.
+    pub(super) fn is_auth_disabled(&self) -> bool {
+        matches!(self, Self::Refused(message) if message.contains("authentication is not enabled"))
+    }
+
     /// Classifies an error from etcd by its text, as etcd's own clients do. Unrecognized text gives `Refused`.
     pub(super) fn of_message(message: &str) -> Self {
         if message.contains("invalid auth token") || message.contains("auth store is old") {

@@ -155,7 +155,7 @@ impl<'t> SourceStore<'t> {
             // identify the user.
             Ok(connection.call::<AuthStatusResponse>("Auth/AuthStatus", &AuthStatusRequest {}).await?.enabled)
         });
-        status.await.unwrap_or_else(|failure| failure.to_string().contains("permission denied"))
+        status.await.unwrap_or_else(|failure| failure.is_permission_denied())
     }
 
     /// Reads up to `limit` keys from the start of `range`, as of `revision`. Returns `None` if they are too large for one response.
@@ -309,7 +309,7 @@ impl<'t> SourceStore<'t> {
         let login = AuthenticateRequest { name: name.clone(), password: password.expose().to_owned() };
         match connection.call::<AuthenticateResponse>("Auth/Authenticate", &login).await {
             Ok(response) => Ok(Some(response.token)),
-            Err(Failure::Refused(message)) if message.contains("authentication is not enabled") => Ok(None),
+            Err(failure) if failure.is_auth_disabled() => Ok(None),
             Err(Failure::Refused(message)) => {
                 // A user of etcdctl may have passed NAME:PASSWORD, so the text after a colon is hidden.
                 let name =
