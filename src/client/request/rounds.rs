@@ -66,8 +66,8 @@ struct Progress {
     /// created from the other by a disaster recovery, because that explains the outage.
     last_mismatch: Option<ClientError>,
     last_reason: String,
-    /// The address and failure reason of the last attempt that got no answer from a node.
-    last_unanswered: Option<String>,
+    /// Each address at which an attempt got no answer from a node, with the reason. The latest failure comes last.
+    unanswered: Vec<(Address, String)>,
 }
 
 impl Progress {
@@ -88,7 +88,10 @@ impl Progress {
             Some(error)
                 if (error.code() == REMOVED || !error.is_unavailable()) && self.last_refusal.is_some() => {}
             Some(error) => self.last_refusal = Some(error),
-            None => self.last_unanswered = Some(format!("{address}: {}", self.last_reason)),
+            None => {
+                self.unanswered.retain(|(earlier, _)| earlier != address);
+                self.unanswered.push((address.clone(), self.last_reason.clone()));
+            }
         }
         again.leader
     }
@@ -116,6 +119,20 @@ impl Progress {
         (self.unsure && call.repeat.reports_unknown_outcome()).then_some(call.effect)
     }
 
+    /// If one member has refused the client and another gave no answer, makes the call fail as unreachable, with a
+    /// reason that names both failures. The refusal may come from a member that has lost its data and no longer knows
+    /// this client. The unresponsive member might have accepted the request.
+    fn doubt_refusal(&mut self) {
+        let Some(refusal @ ClientError::Refused { address, .. }) = &self.last_refusal else { return };
+        if refusal.is_unavailable() {
+            return;
+        }
+        let Some((_, reason)) = self.unanswered.iter().rfind(|(other, _)| other != address) else { return };
+        self.last_reason = format!("{reason}; {address} refused the request: {refusal}");
+        self.tried.retain(|other| other != address);
+        self.last_refusal = None;
+    }
+
     fn error(&mut self, call: &Call) -> ClientError {
         if self.has_met_recovery() && !self.has_member_answered {
             // The cluster has been through a disaster recovery, and the error should say so. Drop `last_refusal`, which would
@@ -123,13 +140,11 @@ impl Progress {
             // proxy.
             self.last_refusal = None;
         }
-        // If some member gave no answer, report another member's error only if it says that the cluster is unavailable. Any
-        // other error may come from a member that has lost its data and no longer knows this client. The unresponsive member
-        // might have accepted the request.
-        let refusal =
-            self.last_refusal.take().filter(|it| it.is_unavailable() || self.last_unanswered.is_none());
-        let reported = refusal
-            .or_else(|| Some(self.last_mismatch.take()?.with_failure_elsewhere(&self.last_unanswered)));
+        self.doubt_refusal();
+        let elsewhere = self.unanswered.last().map(|(address, reason)| format!("{address}: {reason}"));
+        let refusal = self.last_refusal.take();
+        let reported =
+            refusal.or_else(|| Some(self.last_mismatch.take()?.with_failure_elsewhere(&elsewhere)));
         let waited_ms = call.deadline.waited_ms();
         let mut error = reported.unwrap_or_else(|| ClientError::Unreachable {
             tried: self.tried.clone(),

@@ -151,3 +151,14 @@ async fn waiter_keeps_its_place_after_an_outage_or_queues_again_if_its_lease_has
     let never_served = FakeNode::start([outage()]).await;
     assert!(client(&[never_served.address]).hold("lock", "", 60).await.is_err());
 }
+
+#[tokio::test]
+async fn refused_token_is_not_hidden_by_an_attempt_without_an_answer() {
+    let node = FakeNode::start([Act::HangUp, unknown_client()]).await;
+    assert_eq!(client(&[node.address]).get("a").await.unwrap_err().code(), "unauthorized");
+
+    let wiped = FakeNode::start_with(None, Some(StatusCode::SERVICE_UNAVAILABLE), [unknown_client()]).await;
+    let client = client_within(&[wiped.address, dead().await], Duration::from_secs(3));
+    let error = client.get("a").await.unwrap_err();
+    assert!(error.to_string().contains("the token is unknown"), "{error}");
+}
