@@ -10,6 +10,7 @@ use std::io::{self, Read, Write};
 
 use anstyle::Style;
 use aspen_client::printable;
+pub(super) use aspen_client::printable::bytes as readable;
 use aspen_model::KeyValue;
 use aspen_model::json::{Encoding, ErrorForm, FormError, KeyValueForm};
 use chrono::{DateTime, SecondsFormat, Utc};
@@ -178,14 +179,6 @@ impl<T> Leased<T> {
 pub(super) fn encoded_kv(kv: &KeyValue) -> Result<Leased<Encoded<KeyValueForm>>, FormError> {
     let form = Encoded::new(|encoding| KeyValueForm::new(kv, encoding, &"kv"))?;
     Ok(Leased::new(form, kv.lease.cast_unsigned()))
-}
-
-/// Formats bytes as one line of text. They are escaped if they are not UTF-8 or contain control characters.
-pub(super) fn readable(bytes: &[u8]) -> String {
-    match std::str::from_utf8(bytes) {
-        Ok(text) if !text.contains(char::is_control) => text.to_owned(),
-        _ => bytes.escape_ascii().to_string(),
-    }
 }
 
 /// Like [`readable`], but truncates the text after `CELL_MAX_CHARS` characters, for a table cell.

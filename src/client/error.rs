@@ -128,7 +128,7 @@ pub enum ClientError {
     },
     /// This client's key in a lock or an election no longer exists: another client deleted it, or its lease expired. The client
     /// has therefore lost the lock or leadership, or its position in the queue for it.
-    #[error("the key {} was deleted, by another client or because its lease expired", .key.escape_ascii())]
+    #[error("the key {} was deleted, by another client or because its lease expired", crate::printable::bytes(.key))]
     OutOfQueue {
         /// The deleted key, with which this client held or awaited the lock or leadership.
         key: Bytes,

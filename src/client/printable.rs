@@ -25,6 +25,16 @@ pub fn line(text: &str) -> String {
     escape(text, &[], byte_escapes)
 }
 
+/// Formats a key or a value as one line. Text keeps its letters in any language, and is escaped as by [`line()`] if it
+/// has control characters. Binary data is escaped to ASCII.
+pub fn bytes(bytes: &[u8]) -> String {
+    match str::from_utf8(bytes) {
+        Ok(text) if text.contains(char::is_control) => line(text),
+        Ok(text) => text.to_owned(),
+        Err(_) => bytes.escape_ascii().to_string(),
+    }
+}
+
 /// Like [`line()`], but leaves line feeds and tabs unescaped, and turns `\r\n` into `\n`.
 pub fn lines(text: &str) -> String {
     escape(&text.replace("\r\n", "\n"), &['\n', '\t'], byte_escapes)
@@ -87,6 +97,12 @@ mod tests {
         assert_eq!(line(text), r"é\\r\x1b\x7f\xc2\x9b\xe2\x80\xae\t\r\n");
         assert_eq!(line(&line(text)), line(text));
         assert_eq!(lines("a\r\n\tb\rc\n"), "a\n\tb\\rc\n");
+    }
+
+    #[test]
+    fn text_with_a_line_end_keeps_its_letters() {
+        assert_eq!(bytes("\"Grüße\"\t東京\n".as_bytes()), r#""Grüße"\t東京\n"#);
+        assert_eq!(bytes(b"a\xff\n"), r"a\xff\n");
     }
 
     #[test]
