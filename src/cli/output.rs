@@ -68,7 +68,7 @@ impl Terminal<'_> {
         if self.is_interactive { printable::line(text) } else { text.to_owned() }
     }
 
-    /// Prints a note to the standard error, with any passwords hidden.
+    /// Prints a note to the standard error, with any passwords hidden. With `--json`, the note is a line of JSON.
     pub(super) fn note(&mut self, text: &str) {
         self.note_with_keys(&printable::without_passwords(text));
     }
@@ -76,7 +76,12 @@ impl Terminal<'_> {
     /// Like `note`, but does not hide passwords. Use it for a note that suggests a command to paste, in which keys must stay
     /// unchanged even if they look like credentials.
     pub(super) fn note_with_keys(&mut self, text: &str) {
-        writeln!(self.stderr, "aspen: {}", printable::line(text)).ok();
+        let line = if self.is_json() {
+            printable::json(&serde_json::json!({ "note": text }).to_string())
+        } else {
+            format!("aspen: {}", printable::line(text))
+        };
+        writeln!(self.stderr, "{line}").ok();
     }
 
     /// Prints a value. A pipe or a file gets exactly its bytes. A terminal gets control characters escaped, and a

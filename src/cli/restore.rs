@@ -110,12 +110,11 @@ async fn begin(
             if !replace {
                 return Err(CliError::WouldReplace { keys, revision: at, backup_keys: verified.header.keys });
             }
-            writeln!(
-                terminal.stderr,
+            terminal.note(&format!(
                 "the cluster holds {} at revision {at}, which will be replaced by {}",
                 key_count(keys),
                 verified.describe()
-            )?;
+            ));
         }
         Err(error) => return Err(error.into()),
     }

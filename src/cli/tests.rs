@@ -344,6 +344,14 @@ async fn errors_are_json_if_json_was_asked_for() {
 }
 
 #[tokio::test]
+async fn notes_are_json_if_json_was_asked_for() {
+    let answer = |_: &str, _: &Json| found(&[kv(b"a", b"1"), kv(b"b", b"2")], false);
+    let run = run_on(answer, &["--json", "range", "--limit", "1"], b"").await;
+    let printed: Json = serde_json::from_str(&run.stderr).unwrap();
+    assert!(printed["note"].as_str().unwrap().contains("--from b"), "{printed}");
+}
+
+#[tokio::test]
 async fn init_bootstraps_only_one_named_node() {
     let answer = |_: &str, _: &Json| (200, cluster(&["leader"], "serving"));
     assert_eq!(run_on(answer, &["init"], b"").await.exit, Exit::Done);

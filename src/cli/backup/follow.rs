@@ -52,10 +52,6 @@ pub(crate) async fn run(
 /// Prints a line, and ignores errors, because a closed output must not stop the backups.
 fn print(terminal: &mut Terminal<'_>, line: Line<'_>) {
     match line {
-        Line::Note(text) if terminal.is_json() => {
-            writeln!(terminal.stderr, "{}", printable::json_message(&json!({ "note": text }).to_string()))
-                .ok();
-        }
         Line::Note(text) => terminal.note(text),
         Line::Event { event, chain, at, reason } => {
             let chain = chain.display().to_string();
