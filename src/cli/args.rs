@@ -128,7 +128,7 @@ Exit codes:
   2  invalid arguments or input
   3  the cluster is unreachable, has no quorum, or is not bootstrapped yet
   4  the cluster refused the request
-  5  the outcome is unknown: the change may or may not have taken effect
+  5  the outcome is unknown, or the change was applied and its result was lost
 
 Examples:
   aspen put greeting hello

@@ -144,6 +144,14 @@ pub(super) enum CliError {
     },
     #[error("it was interrupted, and one more write may take effect")]
     WritesInterrupted,
+    #[error("the command was interrupted, so its outcome is unknown: the change may or may not take effect")]
+    RequestInterrupted,
+    #[error("the request was applied, but the command failed afterwards: {0}")]
+    AfterApplied(Box<CliError>),
+    #[error(
+        "lease {id:x} does not exist now. A reply was lost, so it is unknown whether this command revoked it"
+    )]
+    LeaseGone { id: u64, source: Box<CliError> },
     #[error("the restore was interrupted; nothing was changed")]
     Interrupted,
     #[error("the import was interrupted; nothing was changed")]

@@ -43,7 +43,7 @@ pub(super) async fn lease(
             }
         }
         LeaseCommand::Revoke { id } => {
-            let revoked = client.revoke_lease(id).await.map_err(|error| explain_id(error, id))?;
+            let revoked = client.revoke_lease(id).await.map_err(|error| explain_revocation(error, id))?;
             let text = format!("revoked lease {id:x} and deleted its keys at revision {}", revoked.revision);
             terminal.result(&revoked, &text)?;
         }
@@ -71,6 +71,14 @@ async fn keep_alive(
         };
         outage.end();
     }
+}
+
+/// Explains a failed revocation. If a retry finds no lease, the attempt whose reply was lost has probably revoked it.
+fn explain_revocation(error: ClientError, id: u64) -> CliError {
+    if error.code() == "lease_not_found" && error.is_outcome_unknown() {
+        return CliError::LeaseGone { id, source: Box::new(error.into()) };
+    }
+    explain_id(error, id).into()
 }
 
 /// Adds advice to a `lease_not_found` error if the lease ID `id` was typed with decimal digits only. The user may have copied a

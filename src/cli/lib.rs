@@ -32,6 +32,7 @@ mod mistakes;
 mod names;
 mod nodes;
 mod outage;
+mod outcome;
 mod output;
 mod password;
 mod past;
@@ -68,6 +69,7 @@ use std::pin::Pin;
 use self::error::CliError;
 use self::hints::Reach;
 use self::outage::Outage;
+use self::outcome::{OnClosedPipe, Stdout, Writing};
 use aspen_bench::http::HttpNodes;
 use aspen_client::token::HttpToken;
 use aspen_client::{KnownClusters, KvClient, Login};
@@ -84,7 +86,11 @@ pub fn run(
     Box::pin(run_command(cli, known, terminal))
 }
 
-async fn run_command(mut cli: Cli, known: Option<KnownClusters>, mut terminal: Terminal<'_>) -> Exit {
+async fn run_command(mut cli: Cli, known: Option<KnownClusters>, terminal: Terminal<'_>) -> Exit {
+    let Terminal { stdin, stdout, stderr, is_interactive, colours } = terminal;
+    let on_closed_pipe = OnClosedPipe::of(&cli.command);
+    let mut stdout = Stdout { stream: stdout, on_closed_pipe };
+    let mut terminal = Terminal { stdin, stdout: &mut stdout, stderr, is_interactive, colours };
     let json = cli.globals.json;
     let reach = Reach::of(&cli.globals);
     if json {
@@ -105,21 +111,30 @@ async fn run_command(mut cli: Cli, known: Option<KnownClusters>, mut terminal: T
     let known = known.filter(|_| cli.command.uses_addresses());
     let client = client_for(&mut cli, known.clone(), &mut terminal).await;
     let globals = cli.globals.clone();
-    let result = match client {
-        Ok(client) => dispatch(cli, &client, known.as_ref(), &mut terminal).await,
-        Err(error) => Err(error),
+    let (result, caught) = match client {
+        Ok(client) => {
+            let writing = Writing::of(&cli.command);
+            let command = Box::pin(async {
+                let exit = dispatch(cli, &client, known.as_ref(), &mut terminal).await?;
+                terminal.flush().map(|()| exit)
+            });
+            writing.supervise(&client, command).await
+        }
+        Err(error) => (Err(error), None),
     };
-    let result = result.and_then(|exit| terminal.flush().map(|()| exit));
     if json && result.is_ok() && !warnings.is_empty() {
         writeln!(terminal.stderr, "{}", serde_json::json!({ "warning": warnings.join("; ") })).ok();
     }
     result.unwrap_or_else(|error| {
-        // It is no failure if a reader such as `head` closes the pipe early.
-        if error.is_closed_pipe() {
+        if error.is_closed_pipe() && on_closed_pipe == OnClosedPipe::Stop {
             return Exit::Done;
         }
         let error = error.explain_ticket(token_file).explain_local_node(&globals);
         terminal.print_error(&error, &reach);
+        // After Ctrl-C, a shell aborts its script only if the command has died by that signal.
+        if let Some(caught) = caught.filter(|caught| caught.is_from_keyboard) {
+            caught.die().ok();
+        }
         error.exit()
     })
 }

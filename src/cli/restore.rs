@@ -28,6 +28,7 @@ use super::catalog::{self, abort_upload};
 use super::error::{CliError, Exit};
 use super::hints::Reach;
 use super::output::Terminal;
+use super::signals::Interrupts;
 use super::stored::Stored;
 
 pub(super) async fn run(
@@ -62,9 +63,10 @@ async fn replace_all(
 ) -> Result<Exit, CliError> {
     let verified = check_file(&source, &mut |note| terminal.note(note))?;
     let id = begin(client, terminal, &verified, args.replace).await?;
+    let mut interrupts = Interrupts::new()?;
     let staged = tokio::select! {
         staged = stage(client, &source, &verified.header, id, &args) => staged,
-        _ = tokio::signal::ctrl_c() => Err(CliError::Interrupted),
+        () = interrupts.next() => Err(CliError::Interrupted),
     };
     let plan = match staged {
         Ok(plan) => plan,

@@ -2,6 +2,7 @@
 
 mod locks;
 mod members;
+mod outcomes;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};

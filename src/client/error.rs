@@ -302,7 +302,13 @@ fn unknown(outcome_unknown: Option<Effect>) -> &'static str {
 
 /// Returns the note that the outcome is unknown, unless the node's message already says so.
 fn unknown_unless_stated(error: &ErrorBody, outcome_unknown: Option<Effect>) -> &'static str {
-    if UNKNOWN_OUTCOME_CODES.contains(&error.code.as_str()) { "" } else { unknown(outcome_unknown) }
+    if UNKNOWN_OUTCOME_CODES.contains(&error.code.as_str()) {
+        ""
+    } else if outcome_unknown.is_some() && !crate::codes::is_unavailable(&error.code) {
+        "; that is the answer to the last attempt, and an earlier one may or may not have taken effect"
+    } else {
+        unknown(outcome_unknown)
+    }
 }
 
 fn unreached(tried: &[Address], waited_ms: u64, reason: &str) -> String {

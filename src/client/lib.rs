@@ -65,6 +65,8 @@ pub use backup::{BackupBody, BackupFormat};
 pub use error::{BuildError, ClientError, Effect};
 pub use lease::Held;
 pub use login::Login;
+#[doc(hidden)]
+pub use request::WriteCounts;
 pub use watch::{Changes, Watch};
 
 use self::address::Targets;
@@ -299,6 +301,12 @@ impl KvClient {
     async fn read_until(&self, request: RangeRequest, deadline: Deadline) -> Result<ReadReply, ClientError> {
         request.validate()?;
         self.send_read(&ReadForm::from_request(&request, ENCODING)?, deadline).await
+    }
+
+    /// Follows the counts of this client's writes, so that the command line can say what a failed command has changed.
+    #[doc(hidden)]
+    pub fn write_counts(&self) -> tokio::sync::watch::Receiver<WriteCounts> {
+        self.inner.http.writes.subscribe()
     }
 
     async fn send_read(&self, form: &ReadForm, deadline: Deadline) -> Result<ReadReply, ClientError> {

@@ -18,6 +18,7 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper::{Method, Request, Response, StatusCode, header};
 use hyper_util::client::legacy::connect::capture_connection;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::connections::{Connections, Pool};
@@ -209,6 +210,15 @@ impl Deadline {
     }
 }
 
+/// Counts a client's calls that change keys or the cluster's configuration.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct WriteCounts {
+    /// The number of calls that have begun, whatever their outcome.
+    pub begun: u64,
+    /// The number of calls that the cluster has carried out and acknowledged.
+    pub acknowledged: u64,
+}
+
 /// Sends requests to the members.
 #[derive(Debug)]
 pub(super) struct Http {
@@ -218,6 +228,7 @@ pub(super) struct Http {
     targets: Targets,
     cluster: PinnedCluster,
     retry_budget: RetryBudget,
+    pub(super) writes: watch::Sender<WriteCounts>,
 }
 
 impl Http {
@@ -236,6 +247,7 @@ impl Http {
             targets,
             cluster,
             retry_budget,
+            writes: watch::Sender::new(WriteCounts::default()),
         }
     }
 

@@ -5,6 +5,7 @@ mod etcd_habits;
 mod everyday;
 mod long_commands;
 mod members;
+mod outcomes;
 mod secrets;
 mod shell;
 mod suggestions;

@@ -22,6 +22,9 @@ const USER_ACTION: &str = "log in with --user NAME and that user's current passw
 /// The advice printed if `aspen init` finds the client port closed.
 const INIT_ACTION: &str = "check the address, and the node with `systemctl status aspen`. Nodes with initial_cluster need no init, and open their client ports only once they have a cluster. To let them form a new, empty one, remove bootstrap = \"manual\" from the settings of all of them, and reload them";
 
+/// The advice printed if a command fails after the cluster has applied its request.
+const APPLIED_ACTION: &str = "read the current state instead of repeating the command. If a new token or ticket was lost, revoke it and create another";
+
 impl CliError {
     /// Returns the error in the format of the HTTP API's errors.
     pub(crate) fn body(&self) -> ErrorBody {
@@ -210,6 +213,19 @@ impl CliError {
                 return ErrorBody { message: self.to_string(), action, ..cause };
             }
             Self::WritesInterrupted => ("outcome_unknown", "add --dry-run to see which keys still differ"),
+            Self::RequestInterrupted => {
+                ("outcome_unknown", "check whether the change took effect before you repeat the command")
+            }
+            Self::AfterApplied(source) => {
+                let mut cause = source.body();
+                cause.details.insert("applied".to_owned(), true.into());
+                let action = APPLIED_ACTION.to_owned();
+                return ErrorBody { message: self.to_string(), action, ..cause };
+            }
+            Self::LeaseGone { source, .. } => {
+                let action = "if the ID is correct, nothing is left to do: its keys are deleted".to_owned();
+                return ErrorBody { message: self.to_string(), action, ..source.body() };
+            }
             Self::ReversedWindow { .. } => {
                 ("bad_input", "pass the start with --at or --rev, and the end with --until or --until-rev")
             }

@@ -26,7 +26,7 @@ pub enum Exit {
     /// The cluster refused the request, or the command itself refused to continue, for example because the cluster is not empty.
     /// A restore or import that is interrupted before it changes anything gets this code too.
     Refused,
-    /// A change may or may not have taken effect.
+    /// A change may or may not have taken effect, or it was applied and its result could not be reported.
     OutcomeUnknown,
     /// The exit code of a program that `aspen` has run for the user. If a signal killed that program, it is 128 plus the
     /// signal's number.
@@ -83,7 +83,8 @@ impl CliError {
             Self::TooLargeToRestore { .. } => Exit::Refused,
             Self::PartlyRestored { source, .. } | Self::TicketAsToken { source, .. } => source.exit(),
             Self::NoNodeToInit(source) => source.exit(),
-            Self::WritesInterrupted => Exit::OutcomeUnknown,
+            Self::WritesInterrupted | Self::RequestInterrupted => Exit::OutcomeUnknown,
+            Self::AfterApplied(_) | Self::LeaseGone { .. } => Exit::OutcomeUnknown,
             Self::Lost { .. } | Self::SuspendedTooLong { .. } | Self::OldStore { .. } => Exit::Unavailable,
             Self::Behind { source, .. } | Self::WithoutLocalFile { source, .. } => source.exit(),
             Self::NotEmpty | Self::SameCluster { .. } | Self::UnknownMember { .. } => Exit::Refused,

@@ -19,6 +19,7 @@ use crate::args::{ImportArgs, RestoreArgs};
 use crate::error::{CliError, Exit};
 use crate::hints::Reach;
 use crate::output::{Terminal, cell, readable};
+use crate::signals::Interrupts;
 use crate::stored::{Stored, warn_of_conversion};
 use crate::{kv, past};
 
@@ -230,9 +231,10 @@ async fn write(
             terminal.note(&report::several_writes(plan));
         }
     };
+    let mut interrupts = Interrupts::new()?;
     let written = tokio::select! {
         written = Writer::new(client, plan).run(announce) => written.map_err(CliError::from),
-        _ = tokio::signal::ctrl_c() => Err(CliError::WritesInterrupted),
+        () = interrupts.next() => Err(CliError::WritesInterrupted),
     };
     written.map_err(|cause| report::failure(plan, cause))
 }

@@ -169,10 +169,17 @@ impl Http {
         if call.probes_first && self.has_several_addresses() {
             Box::pin(self.prefer_ready_member(probe_for(call))).await;
         }
+        let is_write = call.repeat.reports_unknown_outcome() && call.effect != Effect::Staging;
+        if is_write {
+            self.writes.send_modify(|writes| writes.begun += 1);
+        }
         let mut progress = Progress::default();
         let mut pauses = pauses();
         loop {
             if let Some(outcome) = self.round(call, judge, &mut progress).await {
+                if is_write && outcome.is_ok() {
+                    self.writes.send_modify(|writes| writes.acknowledged += 1);
+                }
                 return outcome.map_err(|error| error.with_outcome(progress.outcome_unknown(call)));
             }
             let pause = pauses.next().expect("the pauses have no end");

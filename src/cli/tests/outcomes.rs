@@ -1,0 +1,36 @@
+//! A command states its true outcome after a closed pipe or a lost reply.
+
+use super::*;
+
+#[tokio::test]
+async fn closed_pipe_keeps_the_exit_code_of_a_failure() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let router = Router::new().fallback(async || axum::Json(cluster(&["follower"], "no_leader")));
+    tokio::spawn(async move { axum::serve(listener, router).await });
+    let terminal = Terminal {
+        stdin: &mut std::io::empty(),
+        stdout: &mut ClosedPipe,
+        stderr: &mut std::io::sink(),
+        is_interactive: false,
+        colours: Colours::default(),
+    };
+    let cli = Cli::parse_from(["aspen", "--addr", &address, "status"]);
+    assert_eq!(run(cli, None, terminal).await, Exit::Unavailable);
+}
+
+#[tokio::test]
+async fn revocation_whose_reply_is_lost_says_that_the_lease_is_gone() {
+    let attempts = Arc::new(AtomicUsize::new(0));
+    let answer = move |_: &str, _: &Json| match attempts.fetch_add(1, Ordering::SeqCst) {
+        0 => refused(504, "outcome_unknown"),
+        _ => refused(404, "lease_not_found"),
+    };
+    let run = run_on(answer, &["lease", "revoke", "7"], b"").await;
+    assert_eq!(run.exit, Exit::OutcomeUnknown);
+    assert!(
+        run.stderr.contains("does not exist now") && !run.stderr.contains("may or may not"),
+        "{}",
+        run.stderr
+    );
+}
