@@ -21,7 +21,7 @@ from pathlib import Path
 
 START_TIMEOUT_S = 60
 HEADER = "# The interface of a release, written by scripts/freeze-interface.py. Lines may be added, never removed.\n"
-OPTION = re.compile(r"^ +(?:(-\w), )?(--[\w-]+)( <)?(.*?)(?=^ +(?:-\w, )?--[\w-]+(?: <|\[|$|  )|\Z)", re.M | re.S)
+OPTION = re.compile(r"^ {2,6}(?:(-\w), )?(--[\w-]+)( <)?(.*?)(?=^ {2,6}(?:-\w, )?--[\w-]+(?: <|\[|$|  )|\Z)", re.M | re.S)
 
 
 def output(*words: str | Path) -> str:
@@ -36,8 +36,7 @@ def sources(checkout: Path) -> dict[Path, str]:
 
 
 def section(text: str, title: str) -> str:
-    found = re.search(rf"^{title}:\n((?: .*\n)+)", text, re.M)
-    return found[1] if found else ""
+    return "".join(re.findall(rf"^{title}:\n((?: .*\n)+)", text, re.M))
 
 
 def command_line(program: Path, words: list[str], inherited: set[str]) -> Iterator[str]:
@@ -48,13 +47,13 @@ def command_line(program: Path, words: list[str], inherited: set[str]) -> Iterat
     own = set()
     options = "".join(section(text, title) for title in ("Options", "Global options", "Flags of etcd"))
     for short, long, value, description in OPTION.findall(options):
-        variable = re.search(r"\[env: (\w+)", description)
+        variable = re.search(r"\[env:\s+(\w+)", description)
         for flag in {short, long} - {"", "-h", "--help"} - inherited:
             own.add(flag)
             yield f"flag {name}: {flag}{' VALUE' if value else ''}{f' ${variable[1]}' if variable else ''}"
     # The flags of `aspen` itself apply to all of its commands.
     inherited = own if name == "aspen" else inherited
-    for command in re.findall(r"^  ([a-z][\w-]*)", section(text, "Commands"), re.M):
+    for command in re.findall(r"^  ([a-z][\w-]*)", section(text, r"[\w ]*[Cc]ommands"), re.M):
         if command != "help":
             yield from command_line(program, [*words, command], inherited)
 

@@ -42,7 +42,7 @@ use crate::local_node::DEFAULT_ADDR;
 
 /// Command-line client for Aspen, a replicated key-value store.
 #[derive(Debug, Parser)]
-#[command(name = "aspen", version, after_help = AFTER_HELP)]
+#[command(name = "aspen", version, help_template = crate::help::template(), after_help = AFTER_HELP)]
 pub struct Cli {
     /// The flags that every command takes.
     #[command(flatten)]

@@ -19,6 +19,7 @@ mod du;
 mod edit;
 mod error;
 mod etcdctl;
+mod help;
 mod hints;
 mod history;
 mod import;

@@ -33,7 +33,7 @@ use super::colour::{self, Colours, FAINT, STRONG};
 use super::error::{CliError, Exit};
 use super::output::Terminal;
 use crate::hints::Reach;
-use crate::{password, usage};
+use crate::{help, password, usage};
 
 const PROMPT: &str = "aspen> ";
 
@@ -45,6 +45,7 @@ const HELP: &str = "\
 {usage-heading} {usage}; `help COMMAND` shows the options
 
 {subcommands}
+  exit        Leave the shell
 
 Tab completes commands, flags and keys. Ctrl-C stops a command, Ctrl-R searches
 the history, Ctrl-L clears the screen, and Ctrl-D exits.
@@ -266,7 +267,7 @@ fn definition() -> clap::Command {
         .no_binary_name(true)
         .subcommand(exit)
         .override_usage("COMMAND [OPTIONS]")
-        .help_template(HELP)
+        .help_template(HELP.replace("{subcommands}", help::COMMANDS))
         // Hide the global flags, except `--json`, in each command's help, where they would bury the command's own flags.
         .mut_args(|flag| {
             let is_hidden = flag.get_id() != "json";

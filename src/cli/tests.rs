@@ -1,5 +1,6 @@
 //! Runs commands against a fake node, and checks their output and their exit codes.
 
+mod help_text;
 mod locks;
 mod members;
 mod outcomes;

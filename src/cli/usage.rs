@@ -7,13 +7,15 @@ use std::ffi::OsString;
 use std::io::{self, Write};
 use std::{env, process};
 
+use anstyle::Style;
 use aspen_client::printable;
 use aspen_transport::ticket::join::JoinTicket;
 use clap::Parser;
-use clap::error::ContextValue;
+use clap::error::{ContextValue, ErrorKind};
 
 use super::args::Cli;
-use super::etcdctl;
+use super::colour::{Colours, STRONG};
+use super::{etcdctl, help};
 
 /// Parses the command line of this process, or exits with the error or the help.
 pub fn parse<P: Parser>() -> P {
@@ -48,7 +50,13 @@ pub(super) fn print_with_hint(error: &clap::Error, arguments: &[OsString]) {
 /// Prints clap's help or usage error, with any passwords and join tickets in the error hidden. An error has no colours if the
 /// arguments include `--json`.
 fn print(error: &clap::Error, arguments: &[OsString]) {
+    if error.kind() == ErrorKind::DisplayHelp {
+        return print_help(&mut io::stdout(), &error.to_string(), Colours::out);
+    }
     let shown = JoinTicket::hide_in(&shown(error, arguments));
+    if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
+        return print_help(&mut io::stderr(), &shown, Colours::err);
+    }
     // clap's coloured output would show the quoted values as they are, including escape sequences. So print the sanitised plain
     // text instead if anything has to be hidden or escaped.
     let is_changed =
@@ -57,6 +65,17 @@ fn print(error: &clap::Error, arguments: &[OsString]) {
         write!(io::stderr(), "{shown}").ok();
     } else {
         error.print().ok();
+    }
+}
+
+/// Prints the help at a terminal's width. `paint` styles the headings for `stream`.
+fn print_help(stream: &mut dyn Write, text: &str, paint: fn(Colours, Style, &str) -> String) {
+    let colours = Colours::detect();
+    let mut begins_paragraph = true;
+    for line in help::fit(text) {
+        let style = if begins_paragraph && line.ends_with(':') { STRONG } else { Style::new() };
+        writeln!(stream, "{}", paint(colours, style, &line)).ok();
+        begins_paragraph = line.is_empty();
     }
 }
 

@@ -1,0 +1,34 @@
+//! The help lists every command and fits a terminal, and the usual verbs are accepted.
+
+use super::*;
+
+#[test]
+fn every_command_is_in_exactly_one_group() {
+    let mut program = Cli::command();
+    program.build();
+    assert!(program.render_help().to_string().contains(help::COMMANDS));
+    let rows = help::COMMANDS.lines().filter_map(|line| line.strip_prefix("  "));
+    let mut listed: Vec<_> = rows.filter_map(|row| row.split(' ').next()).collect();
+    let mut parsed: Vec<_> = program.get_subcommands().map(clap::Command::get_name).collect();
+    listed.sort_unstable();
+    parsed.sort_unstable();
+    assert_eq!(listed, parsed);
+}
+
+#[test]
+fn every_help_fits_a_terminal_and_keeps_its_words() {
+    let mut program = Cli::command();
+    program.build();
+    let mut pending = vec![program];
+    while let Some(mut command) = pending.pop() {
+        for text in [command.render_help().to_string(), command.render_long_help().to_string()] {
+            let lines = help::fit(&text);
+            assert!(lines.join(" ").split_whitespace().eq(text.split_whitespace()), "{text}");
+            for line in lines {
+                let is_example = line.starts_with("  aspen ") || line.contains(r#""compare""#);
+                assert!(is_example || line.chars().count() <= 80, "{line}");
+            }
+        }
+        pending.extend(command.get_subcommands().cloned());
+    }
+}
