@@ -164,6 +164,7 @@ pub enum Command {
     #[command(after_help = UI_HELP)]
     Ui(UiArgs),
     /// Print the value of one key; use range to list several
+    #[command(alias = "show")]
     Get(GetArgs),
     /// Set the value of a key
     #[command(
@@ -177,6 +178,7 @@ pub enum Command {
         key: OsString,
     },
     /// Delete a key, all keys with a prefix, or every key
+    #[command(aliases = ["delete", "remove"])]
     Del(DelArgs),
     /// List keys and their values in key order, all at one revision
     #[command(
@@ -189,7 +191,7 @@ pub enum Command {
     )]
     History(HistoryArgs),
     /// Take back the changes of a revision or of a range of revisions, and keep all other writes
-    #[command(after_help = undo::HELP)]
+    #[command(alias = "revert", after_help = undo::HELP)]
     Undo(UndoArgs),
     /// Run a transaction: compare keys, then atomically apply the success or the failure operations
     #[command(after_help = TXN_HELP)]

@@ -17,6 +17,7 @@ pub enum ClientCommand {
     /// List the clients and their permissions
     List,
     /// Revoke a client's key, token or ticket, and close its connections and watches
+    #[command(aliases = ["delete", "remove", "del"])]
     Revoke {
         /// The client's name
         name: String,

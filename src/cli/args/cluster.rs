@@ -100,6 +100,7 @@ pub enum TicketCommand {
     /// List the join tickets that are still valid, without their secrets
     List,
     /// Revoke a join ticket; nodes that have already joined with it remain members
+    #[command(aliases = ["delete", "remove", "del"])]
     Revoke {
         /// The ticket ID, as shown by `aspen ticket list`
         #[arg(value_name = "ID")]
@@ -133,6 +134,7 @@ pub enum MemberCommand {
         force: bool,
     },
     /// Permanently remove members; a leader transfers leadership first
+    #[command(aliases = ["delete", "del"])]
     Remove {
         /// The node IDs or names
         #[arg(required = true, value_name = "MEMBER")]
@@ -162,6 +164,7 @@ pub enum MemberCommand {
 #[derive(Debug, Subcommand)]
 pub enum NodeCommand {
     /// Show a node's state, log position, storage and peer connections
+    #[command(alias = "get")]
     Show {
         /// The node ID or name
         #[arg(value_name = "MEMBER")]
@@ -214,6 +217,7 @@ pub enum PeerCommand {
         tickets: Vec<String>,
     },
     /// Disconnect and forget a peer that is not a member; repeat it on each node that lists the peer
+    #[command(aliases = ["delete", "del"])]
     Remove {
         /// The node ID, as shown by `aspen peer list`
         #[arg(value_name = "ID")]

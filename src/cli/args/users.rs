@@ -21,6 +21,7 @@ pub enum UserCommand {
     /// List the users
     List,
     /// List a user's roles
+    #[command(alias = "show")]
     Get {
         /// The user's name
         name: String,
@@ -42,6 +43,7 @@ pub enum UserCommand {
         role: String,
     },
     /// Delete a user
+    #[command(aliases = ["remove", "del"])]
     Delete {
         /// The user's name
         name: String,
@@ -74,6 +76,7 @@ pub enum RoleCommand {
     /// List the roles
     List,
     /// List a role's permissions
+    #[command(alias = "show")]
     Get {
         /// The role's name
         name: String,
@@ -98,6 +101,7 @@ pub enum RoleCommand {
         keys: PermittedKeys,
     },
     /// Delete a role, and take it from its users
+    #[command(aliases = ["remove", "del"])]
     Delete {
         /// The role's name
         name: String,

@@ -32,3 +32,24 @@ fn every_help_fits_a_terminal_and_keeps_its_words() {
         pending.extend(command.get_subcommands().cloned());
     }
 }
+
+#[test]
+fn other_verbs_name_the_same_commands() {
+    let parse =
+        |line: &str| format!("{:?}", Cli::try_parse_from(format!("aspen {line}").split(' ')).unwrap());
+    for (other, usual) in [
+        ("revert 7", "undo 7"),
+        ("show a", "get a"),
+        ("remove a", "del a"),
+        ("user show a", "user get a"),
+        ("role remove a", "role delete a"),
+        ("node get 1", "node show 1"),
+        ("lease get 7", "lease show 7"),
+        ("member delete 1", "member remove 1"),
+        ("client remove a", "client revoke a"),
+    ] {
+        assert_eq!(parse(other), parse(usual));
+    }
+    let mistyped = ["revert", "7", "--key", "a", "--endpoints", "127.0.0.1:1"].map(std::ffi::OsString::from);
+    assert_eq!(etcdctl::hint(&mistyped), None, "a hint without --key would undo other keys too");
+}
