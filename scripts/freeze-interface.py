@@ -21,7 +21,9 @@ from pathlib import Path
 
 START_TIMEOUT_S = 60
 HEADER = "# The interface of a release, written by scripts/freeze-interface.py. Lines may be added, never removed.\n"
-OPTION = re.compile(r"^ {2,6}(?:(-\w), )?(--[\w-]+)( <)?(.*?)(?=^ {2,6}(?:-\w, )?--[\w-]+(?: <|\[|$|  )|\Z)", re.M | re.S)
+OPTION = re.compile(
+    r"^ {2,6}(?:(-\w), )?(--[\w-]+)( <)?(.*?)(?=^ {2,6}(?:-\w, )?--[\w-]+(?: <|\[|$|  )|\Z)", re.M | re.S
+)
 
 
 def output(*words: str | Path) -> str:
