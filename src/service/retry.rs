@@ -32,6 +32,8 @@ impl<T> Attempt<T> {
     pub(super) fn of_refusal(error: ClusterError) -> Self {
         match error {
             ClusterError::Kv(KvError::OutcomeUnknown { .. }) => Self::Unknown(error.to_string()),
+            // The last attempt's reason becomes part of a new `NoQuorum`, whose message would otherwise appear twice.
+            ClusterError::Kv(KvError::NoQuorum { reason, .. }) => Self::NotDelivered(reason),
             ClusterError::Kv(ref kv) if kv.is_transient() => Self::NotDelivered(error.to_string()),
             other => Self::Done(Err(other)),
         }
@@ -172,6 +174,12 @@ mod tests {
 
     fn unknown() -> Attempt<()> {
         Attempt::Unknown("cut off".to_owned())
+    }
+
+    #[test]
+    fn a_missing_quorum_that_is_passed_on_is_stated_once() {
+        let error = || ClusterError::Kv(KvError::NoQuorum { waited_ms: 0, reason: "cut off".to_owned() });
+        assert_eq!(Attempt::<()>::of_refusal(error()).into_result(0), Err(error()));
     }
 
     #[tokio::test]
