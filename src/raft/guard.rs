@@ -54,7 +54,7 @@ pub use self::inbound::{LeaderCheck, Withheld};
 pub use self::upkeep::{REACHED_TELL_INTERVAL_MS, Report};
 use crate::RaftHandle;
 use crate::consensus::observe::{self, Metrics, Route};
-use crate::consensus::staleness::ConsensusState;
+use crate::consensus::state::ConsensusState;
 use crate::consensus::timings::RaftTimings;
 
 /// The network operations that the guard needs. The transport and the simulation implement them.

@@ -44,7 +44,7 @@ use aspen_raft::consensus::disk_reports::DiskReports;
 use aspen_raft::consensus::observe;
 use aspen_raft::consensus::operations::Operations;
 use aspen_raft::consensus::read_quorum::ReadQuorum;
-use aspen_raft::consensus::staleness::ConsensusState;
+use aspen_raft::consensus::state::ConsensusState;
 use aspen_raft::consensus::timings::RaftTimings;
 use aspen_raft::forward::{ControlPlane, Forwarder};
 use aspen_raft::peers::Peers;

@@ -18,7 +18,7 @@ use aspen_model::{
 use aspen_raft::RaftHandle;
 use aspen_raft::consensus::disk_reports::{self, DiskReports, UnhealthyDisks};
 use aspen_raft::consensus::observe::{self, Route};
-use aspen_raft::consensus::staleness::ConsensusState;
+use aspen_raft::consensus::state::ConsensusState;
 use aspen_raft::consensus::timings::RaftTimings;
 use aspen_raft::peers::Peers;
 use aspen_store::mvcc::error::StateError;

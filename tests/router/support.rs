@@ -205,7 +205,7 @@ impl AspenRouter {
     }
 
     /// What a running node knows of its leader.
-    pub fn consensus(&self, id: u64) -> Arc<aspen_raft::consensus::staleness::ConsensusState> {
+    pub fn consensus(&self, id: u64) -> Arc<aspen_raft::consensus::state::ConsensusState> {
         self.fabric.door_of(NodeId(id)).expect("the node runs").consensus
     }
 

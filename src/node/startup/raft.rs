@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use aspen_raft::RaftHandle;
 use aspen_raft::consensus::read_quorum::ReadQuorum;
-use aspen_raft::consensus::staleness::ConsensusState;
 use aspen_raft::consensus::start::{RaftSettings, RaftStartError, Started};
+use aspen_raft::consensus::state::ConsensusState;
 use aspen_raft::consensus::timings::RaftTimings;
 use aspen_store::copies::snapshot::SnapshotInbox;
 use aspen_store::files::durability::watermarks::Watermarks;

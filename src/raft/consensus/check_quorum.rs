@@ -17,7 +17,7 @@ use openraft::alias::InstantOf;
 use openraft::{Instant, ServerState};
 
 use super::observe;
-use super::staleness::ConsensusState;
+use super::state::ConsensusState;
 use super::timings::{RaftTimings, SYNC_TOLERATED};
 use crate::RaftHandle;
 

@@ -37,7 +37,7 @@ use super::commit_notify::{CommitNotify, merge_notifications};
 use super::elections::Elections;
 use super::follower_replies::{BadReply, Followers, ReplyCheck, Sent};
 use super::quorum_clock::{Accepted, QuorumClock};
-use super::staleness::ConsensusState;
+use super::state::ConsensusState;
 use super::voter_logs::{VoterLog, VoterLogs};
 use crate::RaftHandle;
 

@@ -26,7 +26,7 @@ use openraft::raft::{AppendEntriesRequest, AppendResult, VoteRequest, VoteRespon
 
 use super::apply_from_log::request_bytes;
 use super::observe::{self, Metrics};
-use super::staleness::ConsensusState;
+use super::state::ConsensusState;
 use crate::RaftHandle;
 
 /// How long a follower waits for openraft to answer a heartbeat, before it tries to answer in openraft's place. It waits first

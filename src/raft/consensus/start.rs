@@ -23,7 +23,7 @@ use super::apply_from_log::ApplyFromLog;
 use super::checked_network::CheckedNetwork;
 use super::inbound::UNAPPLIED_MAX_ENTRIES;
 use super::read_quorum::ReadQuorum;
-use super::staleness::ConsensusState;
+use super::state::ConsensusState;
 use super::timed_log::TimedLog;
 use super::timings::RaftTimings;
 use crate::RaftHandle;

@@ -16,7 +16,7 @@ use aspen_model::{KvError, LeaderView, MemberProgress, NodeId};
 use aspen_raft::consensus::carried_view::OwnView;
 use aspen_raft::consensus::membership;
 use aspen_raft::consensus::observe::{self, Metrics};
-use aspen_raft::consensus::staleness::ConsensusState;
+use aspen_raft::consensus::state::ConsensusState;
 use aspen_store::types::{TypeConfig, Vote};
 use openraft::{RaftState, ServerState};
 

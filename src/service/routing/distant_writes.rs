@@ -12,7 +12,7 @@ use std::time::Duration;
 use aspen_model::request::Op;
 use aspen_model::{ClusterVersion, Request};
 use aspen_raft::RaftHandle;
-use aspen_raft::consensus::staleness::ConsensusState;
+use aspen_raft::consensus::state::ConsensusState;
 use aspen_raft::consensus::{follower_commit, observe};
 use aspen_raft::forward::{ForwardRequest, Forwarder};
 use aspen_store::apply::awaited_writes::AwaitedWrite;

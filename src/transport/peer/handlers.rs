@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use aspen_raft::RaftHandle;
-use aspen_raft::consensus::staleness::ConsensusState;
+use aspen_raft::consensus::state::ConsensusState;
 use aspen_raft::forward::ForwardHandler;
 use aspen_store::copies::snapshot::SnapshotInbox;
 use aspen_store::state::StateReader;

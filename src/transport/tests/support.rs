@@ -15,8 +15,8 @@ use aspen_model::{
 use aspen_raft::RaftHandle;
 use aspen_raft::consensus::observe;
 use aspen_raft::consensus::observe::Metrics;
-use aspen_raft::consensus::staleness::ConsensusState;
 use aspen_raft::consensus::start::{RaftSettings, Started};
+use aspen_raft::consensus::state::ConsensusState;
 use aspen_raft::consensus::timings::RaftTimings;
 use aspen_raft::forward::{ForwardHandler, ForwardReply, ForwardRequest};
 use aspen_store::files::disk::SimulatedDisk;

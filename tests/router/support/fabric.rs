@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use aspen_model::{ClusterVersion, NodeId};
 use aspen_raft::RaftHandle;
-use aspen_raft::consensus::staleness::ConsensusState;
+use aspen_raft::consensus::state::ConsensusState;
 use aspen_raft::forward::ForwardHandler;
 use aspen_store::copies::snapshot::SnapshotInbox;
 use aspen_store::metadata::rollback::Process;

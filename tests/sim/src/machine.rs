@@ -17,7 +17,7 @@ use aspen_membership::application::Decision;
 use aspen_membership::lineage::testimony::Stage;
 use aspen_model::{NodeId, NodeInfo, Peer, PublicKey};
 use aspen_raft::RaftHandle;
-use aspen_raft::consensus::staleness::ConsensusState;
+use aspen_raft::consensus::state::ConsensusState;
 use aspen_service::Services;
 use aspen_service::members::RaftCluster;
 use aspen_store::files::disk::SimulatedDisk;

@@ -11,7 +11,7 @@
 
 use std::time::{Duration, Instant};
 
-use aspen_raft::consensus::staleness::ConsensusState;
+use aspen_raft::consensus::state::ConsensusState;
 use iroh::endpoint::{Connection, SendStream};
 use irpc::channel::mpsc;
 

@@ -13,7 +13,7 @@ use aspen_model::clock::now_ms;
 use aspen_model::{Finding, NodeId, NodeInfo, PublicKey};
 use aspen_raft::RaftHandle;
 use aspen_raft::consensus::observe;
-use aspen_raft::consensus::staleness::ConsensusState;
+use aspen_raft::consensus::state::ConsensusState;
 use aspen_raft::consensus::timings::RaftTimings;
 use aspen_service::replica::Replica;
 use futures::future::BoxFuture;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use aspen_membership::lineage::testimony::Stage;
 use aspen_model::ClusterVersion;
 use aspen_raft::RaftHandle;
-use aspen_raft::consensus::staleness::ConsensusState;
+use aspen_raft::consensus::state::ConsensusState;
 use aspen_raft::guard::{Guard, GuardParts, OpenedStorage};
 use aspen_service::Services;
 use aspen_store::files::disk::SimulatedDisk;

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use aspen_membership::known::KnownNodes;
 use aspen_model::{Founders, NodeId, NodeInfo, Peer, PublicKey};
 use aspen_raft::RaftHandle;
-use aspen_raft::consensus::staleness::ConsensusState;
+use aspen_raft::consensus::state::ConsensusState;
 use aspen_raft::guard::Guard;
 use aspen_service::Services;
 use aspen_service::members::RaftCluster;
