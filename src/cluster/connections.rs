@@ -65,6 +65,7 @@ impl Connections {
             loop {
                 let members = dialer.book().members();
                 dialers.retain(|peer, _| members.contains(peer));
+                self.cluster.members.retain(|peer| members.contains(&peer));
                 for peer in members.into_iter().filter(|peer| *peer > dialer.node_id()) {
                     let dial =
                         || AbortOnDropHandle::new(tokio::spawn(keep_dialing(self.cluster.clone(), peer)));

@@ -50,8 +50,7 @@ impl Reachability {
     /// Records a new connection to `peer`. It replaces any older connection, even one that still appears to be open.
     pub fn note_open(&self, peer: NodeId, connection: &Connection) {
         let mut members = self.lock();
-        // Drop the closed connections of all members, because they still hold their buffers. A removed member's connection would
-        // otherwise stay forever, as no new one replaces it.
+        // Drop the closed connections of all members, because they still hold their buffers.
         for member in members.values_mut() {
             if member.connection.take_if(|older| older.close_reason().is_some()).is_some() {
                 member.report_base = None;
@@ -107,6 +106,14 @@ impl Reachability {
         self.lock().get(&peer).and_then(|member| member.lost.clone()).unwrap_or_else(never)
     }
 
+    /// Forgets the nodes that are no longer members. A node with an open connection stays, because it may have joined
+    /// just now.
+    pub fn retain(&self, is_member: impl Fn(NodeId) -> bool) {
+        let is_open = |connection: &Connection| connection.close_reason().is_none();
+        self.lock()
+            .retain(|peer, member| is_member(*peer) || member.connection.as_ref().is_some_and(is_open));
+    }
+
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Member>> {
         self.members.lock().expect("no code panics while it holds this lock")
     }
@@ -125,5 +132,15 @@ mod tests {
         members.note_answer(peer);
         members.note_lost(peer, 30, "third".to_owned());
         assert_eq!(members.lost(peer).since_ms, 30);
+    }
+
+    #[test]
+    fn removed_member_is_forgotten() {
+        let members = Reachability::default();
+        for peer in [2, 3] {
+            members.note_lost(NodeId(peer), 10, "down".to_owned());
+        }
+        members.retain(|peer| peer != NodeId(2));
+        assert_eq!(members.lock().keys().copied().collect::<Vec<_>>(), [NodeId(3)]);
     }
 }

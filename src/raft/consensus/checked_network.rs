@@ -17,7 +17,7 @@ use aspen_model::{NodeId, NodeInfo};
 use aspen_store::copies::snapshot::SnapshotData;
 use aspen_store::files::durability::fsync_monitor::SYNC_STALLED_MS;
 use aspen_store::state::StateReader;
-use aspen_store::types::{TypeConfig, Vote};
+use aspen_store::types::{StoredMembership, TypeConfig, Vote};
 use futures::future::{BoxFuture, Shared};
 use futures::stream::BoxStream;
 use futures::{FutureExt, Stream, StreamExt};
@@ -37,7 +37,7 @@ use super::commit_notify::{CommitNotify, merge_notifications};
 use super::elections::Elections;
 use super::follower_replies::{BadReply, Followers, ReplyCheck, Sent};
 use super::quorum_clock::{Accepted, QuorumClock};
-use super::state::ConsensusState;
+use super::state::{ConsensusState, ForgetRemoved};
 use super::voter_logs::{VoterLog, VoterLogs};
 use crate::RaftHandle;
 
@@ -84,6 +84,20 @@ impl<N> CheckedNetwork<N> {
     /// uses this network.
     pub(super) fn observe(&self, raft: &RaftHandle) {
         self.followers.metrics.get_or_init(|| raft.metrics());
+    }
+
+    /// Returns the function that makes this network forget removed members. A reply that arrives after the removal is
+    /// forgotten at the function's next call.
+    pub(super) fn forget_removed(&self) -> ForgetRemoved {
+        let clock = self.clock.clone();
+        let followers = self.followers.clone();
+        let voter_logs = self.voter_logs.clone();
+        Box::new(move |membership: &StoredMembership| {
+            let is_member = |node_id: NodeId| membership.get_node(&node_id).is_some();
+            clock.retain(is_member);
+            followers.retain(is_member);
+            voter_logs.retain(is_member);
+        })
     }
 
     fn timed<C>(&self, client: C, target: NodeId) -> CheckedClient<C> {

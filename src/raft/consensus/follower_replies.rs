@@ -76,6 +76,11 @@ struct Follower {
 }
 
 impl Followers {
+    /// Forgets the nodes that are no longer members.
+    pub(super) fn retain(&self, is_member: impl Fn(NodeId) -> bool) {
+        self.lock().retain(|node_id, _| is_member(*node_id));
+    }
+
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Follower>> {
         self.known.lock().expect("no code panics while it holds this lock")
     }
@@ -231,5 +236,16 @@ mod tests {
         client().snapshot(&sent().vote, sent().prev, sent().vote).unwrap();
         assert_eq!(by_snapshot.append(&sent(), &conflict), Err(BadReply::LostEntry(5)));
         assert_eq!(client().append(&sent(), &conflict), Ok(()), "a new replication begins with a search");
+    }
+
+    #[test]
+    fn removed_member_is_forgotten() {
+        let followers = Arc::<Followers>::default();
+        let checks = [2, 3].map(|id| ReplyCheck::new(followers.clone(), NodeId(id)));
+        for check in &checks {
+            check.snapshot(&sent().vote, sent().prev, sent().vote).unwrap();
+        }
+        followers.retain(|node_id| node_id != NodeId(2));
+        assert_eq!(checks.map(|check| check.snapshot_sent()), [None, sent().prev]);
     }
 }

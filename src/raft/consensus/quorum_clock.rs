@@ -94,6 +94,11 @@ impl QuorumClock {
         }
     }
 
+    /// Forgets the nodes that are no longer members.
+    pub(super) fn retain(&self, is_member: impl Fn(NodeId) -> bool) {
+        self.lock().retain(|node_id, _| is_member(*node_id));
+    }
+
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Accepted>> {
         self.accepted.lock().expect("no code panics while it holds this lock")
     }
@@ -155,5 +160,16 @@ mod tests {
         accept(2, 2, 0);
         assert_eq!(clock.confirmed_at(&leader_in(2, &[&[1, 2, 3]])), Some(start));
         assert!(clock.confirmed_at(&leader_in(3, &[&[1]])) >= Some(start), "it follows itself");
+    }
+
+    #[test]
+    fn removed_member_is_forgotten() {
+        let clock = QuorumClock::default();
+        let vote = Vote::new_committed(1, NodeId(1));
+        for by in [2, 3] {
+            clock.note(NodeId(by), Accepted { vote, sent_at: Instant::now(), took: Duration::ZERO });
+        }
+        clock.retain(|node_id| node_id != NodeId(2));
+        assert_eq!([2, 3].map(|id| clock.has_answered_within(NodeId(id), Duration::MAX)), [false, true]);
     }
 }

@@ -153,7 +153,7 @@ where
         Err(RaftError::Fatal(fatal)) => return Err(fatal.into()),
     };
     network.observe(&raft);
-    tokio::spawn(consensus.clone().follow_roles(&raft));
+    tokio::spawn(consensus.clone().follow_roles(&raft, network.forget_removed()));
     // Wait until Raft's task has run once. Until then, Raft's metrics show an empty log, and a caller would wrongly conclude
     // that this node is new or has nothing to recover.
     raft.with_raft_state(|_| ()).await?;

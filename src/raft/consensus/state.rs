@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use aspen_model::{LeaderView, MemberProgress, NodeId};
-use aspen_store::types::{TypeConfig, Vote};
+use aspen_store::types::{StoredMembership, TypeConfig, Vote};
 use futures::{Stream, StreamExt};
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
@@ -24,6 +24,9 @@ use crate::RaftHandle;
 
 /// A node's view of the vote, its own role, the leader and the members.
 pub type Roles = RaftServerMetrics<TypeConfig>;
+
+/// Drops what is remembered about the nodes that a membership does not include.
+pub(super) type ForgetRemoved = Box<dyn Fn(&StoredMembership) + Send>;
 
 /// This node's consensus state besides openraft's own: when it last heard a leader, how stale its applied state may be, and the
 /// progress of elections. On a leader, it also tracks contact with the majority and commit notifications.
@@ -241,14 +244,22 @@ impl ConsensusState {
     /// Notifies `roles_changed` whenever Raft's vote, role, leader or members change, until Raft ends. `await_roles` cannot wait
     /// on openraft's server metrics directly: they include the time of the leader's last message, and so would wake each caller
     /// for every append.
-    pub(super) fn follow_roles(self: Arc<Self>, raft: &RaftHandle) -> impl Future<Output = ()> + use<> {
+    ///
+    /// Each change also calls `forget_removed` with the current membership.
+    pub(super) fn follow_roles(
+        self: Arc<Self>,
+        raft: &RaftHandle,
+        forget_removed: ForgetRemoved,
+    ) -> impl Future<Output = ()> + use<> {
         let mut metrics = raft.server_metrics();
         let mut last = None;
         async move {
             while metrics.changed().await.is_ok() {
                 let mut now = metrics.borrow_watched().clone();
                 now.last_leader_contact = None;
-                if last.replace(now) != last {
+                if last.as_ref() != Some(&now) {
+                    forget_removed(&now.membership_config);
+                    last = Some(now);
                     self.roles_changed.notify_waiters();
                 }
             }

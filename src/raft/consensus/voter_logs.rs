@@ -25,6 +25,11 @@ use openraft::raft::{AppendEntriesRequest, AppendError, ConflictHint, VoteReques
 pub(super) struct VoterLogs(Mutex<BTreeMap<NodeId, (Vote, LogId)>>);
 
 impl VoterLogs {
+    /// Forgets the nodes that are no longer members.
+    pub(super) fn retain(&self, is_member: impl Fn(NodeId) -> bool) {
+        self.lock().retain(|node_id, _| is_member(*node_id));
+    }
+
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, (Vote, LogId)>> {
         self.0.lock().expect("no code panics while it holds this lock")
     }
