@@ -1,25 +1,44 @@
 //! Finds the sockets that iroh has opened but does not expose, by listing this process's file descriptors.
 //!
-//! Descriptors are only borrowed, and never duplicated. A descriptor may belong to a locked file, and closing a duplicate would
-//! release that file's POSIX locks.
+//! Another thread may close a listed descriptor at any time, so callers get a duplicate, which stays the same socket
+//! while they use it. Files are skipped, because closing a file's duplicate would release that file's POSIX locks.
 
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::{BorrowedFd, RawFd};
+use std::os::fd::{FromRawFd, RawFd};
 
-use socket2::{SockRef, Socket, Type};
+use socket2::{Socket, Type};
 
-/// Calls `visit` for each file descriptor of this process. A descriptor might not be a socket, or might be closed by now. So
-/// `visit` must check what it is before changing it.
+/// Calls `visit` for each datagram or raw socket of this process. A descriptor's number may have been reused since it
+/// was listed, so `visit` must check what it has got before changing it.
 pub(crate) fn for_each(mut visit: impl FnMut(&Socket)) {
     let entries = std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
-    for number in entries.filter_map(|entry| entry.file_name().to_str()?.parse::<RawFd>().ok()) {
-        // SAFETY: until a caller has identified a descriptor as one of iroh's sockets, it only queries the descriptor. Querying
-        // a closed descriptor just fails.
-        #[expect(unsafe_code, reason = "the descriptor belongs to a library")]
-        let descriptor = unsafe { BorrowedFd::borrow_raw(number) };
-        visit(&SockRef::from(&descriptor));
+    let numbers = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<RawFd>().ok());
+    for socket in numbers.filter(|number| carries_datagrams(*number)).filter_map(duplicate) {
+        visit(&socket);
     }
+}
+
+#[expect(unsafe_code, reason = "safe wrappers require a descriptor that stays open")]
+fn carries_datagrams(number: RawFd) -> bool {
+    let mut kind: libc::c_int = 0;
+    let mut bytes: libc::socklen_t = libc::c_int::BITS / 8;
+    // SAFETY: both pointers are valid, and `bytes` is the size of `kind`. The call fails if `number` is no open socket.
+    let result = unsafe {
+        libc::getsockopt(number, libc::SOL_SOCKET, libc::SO_TYPE, (&raw mut kind).cast(), &raw mut bytes)
+    };
+    result == 0 && matches!(kind, libc::SOCK_DGRAM | libc::SOCK_RAW)
+}
+
+#[expect(unsafe_code, reason = "safe wrappers require a descriptor that stays open")]
+fn duplicate(number: RawFd) -> Option<Socket> {
+    // SAFETY: the call takes no pointer, and fails if `number` is closed.
+    let copy = unsafe { libc::fcntl(number, libc::F_DUPFD_CLOEXEC, 0) };
+    if copy < 0 {
+        return None;
+    }
+    // SAFETY: `copy` is a new descriptor, which nothing else owns.
+    Some(unsafe { Socket::from_raw_fd(copy) })
 }
 
 /// Calls `configure` for this process's UDP socket at the address `bound`.
@@ -33,4 +52,33 @@ pub(crate) fn with_udp(bound: SocketAddr, configure: impl Fn(&Socket) -> io::Res
         }
     });
     result
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::UdpSocket;
+    use std::os::fd::AsRawFd;
+
+    use super::*;
+
+    #[test]
+    fn visited_socket_stays_open_if_its_owner_closes_it() {
+        let mut owner = Some(UdpSocket::bind("127.0.0.1:0").unwrap());
+        let bound = owner.as_ref().map(|socket| socket.local_addr().unwrap());
+        let address = |socket: &Socket| socket.local_addr().ok().and_then(|addr| addr.as_socket());
+        for_each(|socket| {
+            if address(socket) == bound {
+                drop(owner.take());
+                assert_eq!(address(socket), bound);
+            }
+        });
+        assert!(owner.is_none(), "the socket was visited");
+    }
+
+    #[test]
+    fn files_and_closed_descriptors_are_skipped() {
+        let file = tempfile::tempfile().unwrap();
+        assert!(!carries_datagrams(file.as_raw_fd()));
+        assert!(duplicate(RawFd::MAX).is_none());
+    }
 }
