@@ -6,6 +6,7 @@
 //! it.
 
 pub mod contacts;
+mod invariants;
 mod lists;
 pub mod next_step;
 pub mod report;

@@ -49,6 +49,11 @@ impl Routines {
         let open = if record.outcome == "done" { &mut routine.done } else { &mut routine.failed };
         open.take_if(|it| record.at_ms.checked_sub(it.first.at_ms).is_none_or(|ms| ms >= SERIES_MAX_MS));
         let open = open.get_or_insert_with(|| Series { first: record.clone(), count: 0 });
+        debug_assert_eq!(
+            (&open.first.user, &open.first.action),
+            (&record.user, &record.action),
+            "operations share a record only if they have the same user and action"
+        );
         open.count += 1;
         series(&open.first, record, open.count)
     }

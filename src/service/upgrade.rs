@@ -219,7 +219,17 @@ impl Upgrade {
 
     /// The highest cluster version that all members allow, or `None` if that is not above the current version.
     fn allowed(&self) -> Option<ClusterVersion> {
-        self.members.iter().map(Member::allows).min().filter(|allowed| *allowed > self.version)
+        let allowed =
+            self.members.iter().map(Member::allows).min().filter(|allowed| *allowed > self.version)?;
+        debug_assert!(
+            self.members.iter().all(|member| allowed <= member.supports),
+            "the version never rises past a member's build"
+        );
+        debug_assert!(
+            self.terms().filter_map(|terms| terms.version_max).all(|pin| allowed <= pin),
+            "the version never rises past a member's pin"
+        );
+        Some(allowed)
     }
 
     fn newest(&self) -> ClusterVersion {

@@ -369,8 +369,6 @@ impl RaftLogStorage<TypeConfig> for DiskLog {
     /// Queues the purge and returns before it is on disk, because Raft is blocked until this call returns.
     async fn purge(&mut self, to: LogId) -> Result<(), io::Error> {
         let Some(to) = self.purgeable(to).await? else { return Ok(()) };
-        // This assertion is off in the simulation, which injects a purge past the checkpoint to test that its own checks find the bug.
-        #[cfg(not(madsim))]
         assert!(
             Some(to.index) <= self.shared.watermarks.checkpointed(),
             "a purge never passes the checkpoint"

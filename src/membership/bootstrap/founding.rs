@@ -150,6 +150,10 @@ pub fn verdict(own: &BootstrapView, founders: &Founders, answers: &Answers) -> V
         }
         taken = Some(cluster_id);
     }
+    assert!(
+        answers.values().all(Result::is_ok) && views().all(|view| !view.has_log),
+        "a cluster is bootstrapped only if every initial member has answered that it has no log"
+    );
     Verdict::Ready(taken)
 }
 

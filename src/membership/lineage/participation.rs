@@ -273,7 +273,9 @@ impl Participation {
         }
         self.settle(own);
         assert!(before.exclusion.is_none_or(|it| self.proofs.exclusion == Some(it)), "an exclusion lasts");
+        self.check_stage(own);
         let mut actions = self.follow_up(own, &before);
+        debug_assert!(self.proofs == before || actions.contains(&Action::Store), "changed proofs are stored");
         actions.extend(last);
         actions
     }
@@ -401,6 +403,17 @@ impl Participation {
             return true;
         }
         self.stage != Stage::Barred && !proofs.iter().any(|proof| own.introduction.is_bound_by(proof))
+    }
+
+    fn check_stage(&self, own: &Own) {
+        if matches!(self.stage, Stage::Member | Stage::Deferring) {
+            debug_assert!(self.proofs.exclusion.is_none(), "an excluded node never votes");
+            debug_assert!(
+                !self.is_barred(&own.introduction),
+                "a node that is proven to be rolled back never votes"
+            );
+            debug_assert!(self.has_asked, "a node votes only after it has asked whether it was rolled back");
+        }
     }
 
     fn forget_what_is_stale(&mut self, now: Instant) {

@@ -16,6 +16,7 @@ use aspen_model::{ClusterVersion, Finding, NodeId, Severity};
 #[cfg(madsim)]
 use aspen_store::testing::planted::{self, Bug};
 
+use super::invariants;
 use super::step::{Step, Why};
 use super::verdict::{self, HEALINGS_FREE_COUNT};
 use super::view::{Contact, Seen, View};
@@ -41,7 +42,11 @@ pub fn next_step(view: &View) -> (Option<Step>, Vec<Finding>) {
     let steps = [plan.completion(), plan.superseded(), plan.dropped(), plan.promotion()];
     plan.report_lists();
     plan.report_repeated_healing();
-    (steps.into_iter().flatten().next(), plan.findings)
+    let step = steps.into_iter().flatten().next();
+    if let Some(step) = &step {
+        invariants::check_step(view, step);
+    }
+    (step, plan.findings)
 }
 
 struct Plan<'a> {

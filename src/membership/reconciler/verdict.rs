@@ -82,6 +82,12 @@ pub enum Verdict {
 }
 
 pub fn verdict(view: &View, call: &ApplyCall, dossier: &Dossier) -> Verdict {
+    let verdict = decide(view, call, dossier);
+    check_verdict(view, &call.application, dossier, &verdict);
+    verdict
+}
+
+fn decide(view: &View, call: &ApplyCall, dossier: &Dossier) -> Verdict {
     let Application { joiner, cause, held, refused_boot, forbids_healing } = call.application;
     let of_key = view.members.values().find(|member| member.key() == joiner.public_key);
     // The node ID of an empty data directory is ignored, because it comes only from the settings.
@@ -289,4 +295,50 @@ pub(super) fn obstacle(view: &View, old: &Seen, forbids_healing: bool) -> Option
         let reason = format!("it has healed repeatedly, and waits until {pause_s} s after the last time");
         (reason, "find out why it loses its data".to_owned())
     })
+}
+
+/// Asserts this module's invariants on a verdict. It assumes nothing about the inputs, which come from peers.
+fn check_verdict(view: &View, application: &Application, dossier: &Dossier, verdict: &Verdict) {
+    match verdict {
+        Verdict::Admit { .. } | Verdict::Answer(Decision::Admitted { .. }) => {
+            check_admission(view, application, dossier)
+        }
+        Verdict::Take(Step::Remove { old, .. }) => {
+            debug_assert!(!dossier.has_diverged, "a diverged machine replaces no member");
+            for member in view.members.values().filter(|member| old.contains(&member.id)) {
+                let is_applicant = member.boot.is_some() && member.boot == application.refused_boot;
+                debug_assert!(
+                    member.contact == Contact::Silent || is_applicant,
+                    "a member is not replaced while another process answers under its ID"
+                );
+            }
+        }
+        _ => {}
+    }
+}
+
+/// An admitted machine gives up its data files, so the assertions that protect them also run in release builds.
+fn check_admission(view: &View, application: &Application, dossier: &Dossier) {
+    assert!(!dossier.has_diverged, "a diverged machine is never admitted");
+    assert!(
+        view.members.values().all(|member| member.key() != application.joiner.public_key),
+        "no member has the key of an admitted machine"
+    );
+    if application.cause == Cause::Empty {
+        return;
+    }
+    assert!(
+        application.held.owner.is_none_or(|(id, _)| !view.members.contains_key(&id)),
+        "an admitted machine holds the data of no member"
+    );
+    assert!(
+        dossier.former.is_some() || dossier.pending.is_some() || dossier.is_owner_removed,
+        "a machine with data is admitted only by a history that knows it"
+    );
+    if let (Some(former), None) = (dossier.former, dossier.pending) {
+        debug_assert!(
+            dossier.machine.as_ref().is_some_and(|machine| machine.has_released(former)),
+            "a key that an operator has removed never returns with data"
+        );
+    }
 }

@@ -119,7 +119,16 @@ pub fn announcement(
         state.log_ids.last().copied().filter(|_| planted::has(Bug::LeaderNotFlushed)).unwrap_or(flushed);
     let others: Vec<NodeId> = membership.voter_ids().filter(|voter| *voter != leader).collect();
     let leader_votes = others.len() < VOTER_COUNT;
-    (is_settled && is_possible(membership) && leader_votes).then_some((flushed, others))
+    if !(is_settled && is_possible(membership) && leader_votes) {
+        return None;
+    }
+    debug_assert!(Some(flushed) <= flush.last_log_id, "a leader announces only what it has flushed");
+    debug_assert_eq!(
+        memberships.effective().log_id(),
+        memberships.committed().log_id(),
+        "a leader announces nothing while the membership changes"
+    );
+    Some((flushed, others))
 }
 
 /// The last flushed entry, but only if the leader in `flush.vote` proposed it. An entry of an earlier leader gives `None`.
@@ -163,6 +172,13 @@ pub async fn follow(raft: RaftHandle, mut announcements: mpsc::Receiver<LogId>) 
         if flush.vote > vote_of(entry) {
             announced = None;
         } else if let Some(both) = flushed_on_both(entry, &flush).filter(|both| Some(*both) > committed) {
+            debug_assert!(both <= entry, "a follower commits only what the leader has flushed");
+            debug_assert!(Some(both) <= flush.last_log_id, "a follower commits only what it has flushed");
+            debug_assert_eq!(
+                vote_of(both),
+                flush.vote,
+                "a follower commits only entries of its leader's term"
+            );
             committed = Some(both);
             let request = AppendEntriesRequest {
                 vote: vote_of(both),

@@ -201,6 +201,7 @@ async fn write_in_steps(
     remove: BTreeSet<NodeId>,
 ) -> Result<MembershipChanged, ClusterError> {
     if let Some(voters) = voters {
+        debug_assert!(!voters.is_empty(), "the last voter is never removed");
         enter_joint(raft, &voters).await?;
         changed = await_change(raft.change_membership(voters, true)).await?;
     }
@@ -280,6 +281,13 @@ pub async fn note_addresses(raft: &RaftHandle, peers: Vec<Peer>) -> Result<Membe
     let moved = moved(&metrics, peers);
     if moved.is_empty() {
         return Ok(current(&metrics));
+    }
+    for peer in &moved {
+        debug_assert_eq!(
+            metrics.membership_config.get_node(&peer.node_id).map(|known| known.public_key),
+            Some(peer.info.public_key),
+            "an update of addresses never changes a member's key"
+        );
     }
     let nodes = moved.into_iter().map(|peer| (peer.node_id, peer.info)).collect();
     await_change(raft.change_membership(ChangeMembers::SetNodes(nodes), true)).await

@@ -87,6 +87,10 @@ impl QuorumClock {
     }
 
     pub(super) fn note(&self, by: NodeId, accepted: Accepted) {
+        debug_assert!(
+            accepted.took <= accepted.sent_at.elapsed(),
+            "a confirmation is dated before its round trip"
+        );
         let mut all = self.lock();
         let is_newer = |last: &Accepted| last.vote < accepted.vote || last.sent_at < accepted.sent_at;
         if all.get(&by).is_none_or(is_newer) {

@@ -53,6 +53,7 @@ impl Staleness {
             self.fresh_at = self.fresh_at.max(Some(moment));
             self.pending = None;
         }
+        debug_assert!(self.fresh_at <= self.confirmed_at, "no state is fresher than the last confirmation");
     }
 }
 

@@ -147,6 +147,7 @@ impl ServedReads {
         if cursors.len() >= CURSORS_MAX_COUNT {
             return Err(self.refusal("it has too many long replies in flight".to_owned()));
         }
+        debug_assert!(!cursors.contains_key(&id), "a cursor's ID names only one read");
         cursors.insert(id, cursor);
         Ok(id)
     }

@@ -207,7 +207,12 @@ impl LeaseKeeper {
         Ok(async move {
             let _room = room;
             let written = completed.await.map_err(|_| "the leadership was lost".to_owned())?;
-            Ok(written.map_err(|error| error.to_string())?.data)
+            let written = written.map_err(|error| error.to_string())?;
+            debug_assert_eq!(
+                written.log_id.leader_id, of_leader.leader_id,
+                "a lease is revoked or renewed only in the term in which that was decided"
+            );
+            Ok(written.data)
         })
     }
 }

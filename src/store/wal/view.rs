@@ -199,6 +199,7 @@ impl LogView {
         self.last = entries.last().map(|entry| entry.log_id);
         self.tail_bytes += entries.iter().map(entry_bytes).sum::<usize>();
         self.tail.extend(entries.iter().cloned());
+        self.check_tail();
         Ok(())
     }
 
@@ -222,6 +223,7 @@ impl LogView {
         self.last = if next == self.first { self.purged } else { last };
         self.flushed = self.flushed.min(next);
         self.epoch += 1;
+        self.check_tail();
         Ok(true)
     }
 
@@ -242,6 +244,7 @@ impl LogView {
         while self.tail_first() < self.first {
             self.drop_front();
         }
+        self.check_tail();
     }
 
     /// Records that the log is on disk up to `position`. Does nothing if the log was truncated after `position` was taken.
@@ -271,6 +274,22 @@ impl LogView {
             self.drop_front();
         }
         assert!(self.tail_first() <= self.flushed.max(self.first), "the tail holds every unflushed entry");
+    }
+
+    fn check_tail(&self) {
+        debug_assert!(self.flushed <= self.next, "no entry is flushed beyond the log's end");
+        debug_assert!(
+            self.tail_first() <= self.flushed.max(self.first),
+            "every entry is on disk or in the tail"
+        );
+        debug_assert!(
+            self.tail.front().is_none_or(|entry| entry.log_id.index == self.tail_first()),
+            "the tail has no hole"
+        );
+        debug_assert!(
+            self.tail.back().is_none_or(|entry| entry.log_id.index + 1 == self.next),
+            "the tail ends where the log ends"
+        );
     }
 
     fn drop_front(&mut self) {
