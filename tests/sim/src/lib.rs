@@ -17,6 +17,11 @@
 #[cfg(not(madsim))]
 compile_error!("without --cfg madsim this would run on real clocks: use scripts/simulate.sh");
 
+#[cfg(not(debug_assertions))]
+compile_error!(
+    "without debug assertions this would skip most of Aspen's own checks: use scripts/simulate.sh"
+);
+
 pub mod artifact;
 pub mod chance;
 pub mod client;

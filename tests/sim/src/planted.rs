@@ -8,6 +8,7 @@ use comfy_table::presets::UTF8_FULL_CONDENSED;
 
 use crate::invariants::{committed_entries, follower_commits, leases, watches};
 use crate::many::{self, Plan};
+use crate::runner::ASSERTION;
 use crate::scenario::Scenario;
 use crate::scenarios::healing::{rollbacks, rule_and_seed_for};
 use crate::world::lock;
@@ -35,7 +36,7 @@ fn scenario_for(bug: Bug) -> &'static str {
     }
 }
 
-/// The invariant that must find a bug; none if any invariant may.
+/// The invariant that must find a bug unless an assertion stops the run first; none if any invariant may.
 fn invariant_for(bug: Bug) -> Option<&'static str> {
     Some(match bug {
         // This bug can also keep a cluster from forming, which says nothing about the checks of reads.
@@ -76,6 +77,13 @@ pub struct Caught {
     pub found: Option<(u64, String, String)>,
 }
 
+impl Caught {
+    /// Whether one of Aspen's own assertions found the bug.
+    pub fn stopped_at_assertion(&self) -> bool {
+        self.found.as_ref().is_some_and(|(_, invariant, _)| invariant == ASSERTION)
+    }
+}
+
 /// Looks for each of these bugs.
 pub fn hunt(bugs: &[Bug], from: u64, jobs: usize, begins: impl Fn(Bug)) -> Vec<Caught> {
     let caught = |bug: Bug| {
@@ -92,7 +100,7 @@ pub fn hunt(bugs: &[Bug], from: u64, jobs: usize, begins: impl Fn(Bug)) -> Vec<C
             let first = first_failure(scenario, plan, Some(bug));
             next = first.as_ref().map_or(next + seeds - 1, |(seed, ..)| *seed) + step;
             let Some(first) = first else { continue };
-            if invariant_for(bug).is_some_and(|invariant| invariant != first.1) {
+            if first.1 != ASSERTION && invariant_for(bug).is_some_and(|invariant| invariant != first.1) {
                 continue;
             }
             // A seed that fails without the bug as well says nothing about it.

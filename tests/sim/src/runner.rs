@@ -2,6 +2,8 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::panic::Location;
+use std::path::Path;
 use std::sync::{Arc, Mutex, Once};
 use std::time::Duration;
 
@@ -18,6 +20,9 @@ use crate::world::{Violation, World, lock};
 
 /// Virtual time after which a run is taken to be stuck.
 const RUN_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The invariant that a report names if the run stopped at an assertion in Aspen's own code.
+pub const ASSERTION: &str = "assertion";
 
 /// What became of a run.
 #[derive(Clone, Debug)]
@@ -74,8 +79,8 @@ pub fn run(scenario: &'static Scenario, seed: u64, bug: Option<Bug>) -> Report {
                 }));
             }));
             if done.is_err() {
-                let message = LAST_PANIC.take();
-                lock(&outcome).panic = Some(message);
+                let panic = LAST_PANIC.take().unwrap_or_else(|| panic_at(None, "a panic without a message"));
+                lock(&outcome).panic = Some(panic);
                 // What is left of it may panic again.
                 std::mem::forget(runtime);
             }
@@ -83,9 +88,8 @@ pub fn run(scenario: &'static Scenario, seed: u64, bug: Option<Bug>) -> Report {
     };
     let joined = thread.expect("the system gives a thread").join();
     let outcome = std::mem::take(&mut *lock(&outcome));
-    let panic =
-        joined.is_err().then(|| "a panic while the run was cleared away".to_owned()).or(outcome.panic);
-    let panicked = panic.map(|message| Violation::new("no panic", "a task panicked", "none does", message));
+    let panicked =
+        joined.is_err().then(|| panic_at(None, "a panic while the run was cleared away")).or(outcome.panic);
     let trace = world.trace();
     let (milestones, last_events) = trace.lines();
     Report {
@@ -108,7 +112,7 @@ struct Outcome {
     settings: Option<Settings>,
     virtual_time: Duration,
     checked: u64,
-    panic: Option<String>,
+    panic: Option<Violation>,
 }
 
 async fn play(scenario: &'static Scenario, world: World, outcome: Arc<Mutex<Outcome>>) {
@@ -135,7 +139,19 @@ async fn play(scenario: &'static Scenario, world: World, outcome: Arc<Mutex<Outc
 }
 
 thread_local! {
-    static LAST_PANIC: RefCell<String> = const { RefCell::new(String::new()) };
+    static LAST_PANIC: RefCell<Option<Violation>> = const { RefCell::new(None) };
+}
+
+/// Describes a panic. Aspen panics only at a broken invariant, so a panic in its sources counts as an assertion. A
+/// panic in a library or in the simulation does not.
+fn panic_at(location: Option<&Location<'_>>, message: &str) -> Violation {
+    let repository =
+        Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("this crate is in tests/sim");
+    let seen = location.map_or_else(|| message.to_owned(), |at| format!("panicked at {at}: {message}"));
+    if location.is_some_and(|at| Path::new(at.file()).starts_with(repository.join("src"))) {
+        return Violation::new(ASSERTION, message.lines().next().unwrap_or_default(), "it holds", seen);
+    }
+    Violation::new("no panic", "a task panicked", "none does", seen)
 }
 
 /// Keeps panics of runs, which are findings, off the terminal.
@@ -146,9 +162,9 @@ fn catch_panics() {
         std::panic::set_hook(Box::new(move |info| {
             if std::thread::current().name().is_some_and(|name| name.contains('-')) {
                 LAST_PANIC.with_borrow_mut(|last| {
-                    if last.is_empty() {
-                        *last = info.to_string();
-                    }
+                    last.get_or_insert_with(|| {
+                        panic_at(info.location(), info.payload_as_str().unwrap_or_default())
+                    });
                 });
             } else {
                 usual(info);
