@@ -191,7 +191,7 @@ fn view_of(node_id: NodeId, answer: AgentAnswer, lost: impl FnOnce() -> Option<L
         }
         Err(AgentError::Unreachable { since_ms, reason, .. }) => (Some(since_ms), reason),
         Err(AgentError::NoAnswer { waited_ms, .. }) => match lost() {
-            Some(Lost { since_ms, reason }) => (Some(since_ms), reason),
+            Some(Lost { since_ms, reason, .. }) => (Some(since_ms), reason),
             None => (None, format!("its agent gave no answer within {waited_ms} ms")),
         },
         // The member is reachable, but sent no report.
@@ -223,7 +223,9 @@ impl NodeAgents for Agents {
         }
         let calls: Vec<_> = answers.iter().map(|(view, _)| self.fingerprints(view)).collect();
         let fingerprints = join_all(calls).await.into_iter().flatten().collect();
-        Ok(doctor::diagnose(own, &status.members, &joint_voters, &answers, &fingerprints))
+        let unreachable = answers.iter().filter(|(view, _)| !view.reachable).map(|(view, _)| view.node_id);
+        let occupants = unreachable.filter_map(|id| Some((id, self.actors.lost(id).occupant?))).collect();
+        Ok(doctor::diagnose(own, &status.members, &joint_voters, &answers, &occupants, &fingerprints))
     }
 
     async fn share_chain_progress(&self) {
@@ -278,7 +280,7 @@ mod tests {
         let own = view_of(NodeId(1), no_answer(), || None);
         assert_eq!((own.reachable, own.unreachable_since_ms), (true, None));
         assert_eq!(own.reason.as_deref(), Some("its agent gave no answer within 600 ms"));
-        let lost = Lost { since_ms: 7, reason: "it is silent".to_owned() };
+        let lost = Lost { since_ms: 7, reason: "it is silent".to_owned(), occupant: None };
         let other = view_of(NodeId(1), no_answer(), || Some(lost));
         assert_eq!((other.reachable, other.unreachable_since_ms), (false, Some(7)));
     }

@@ -21,6 +21,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::control_plane::ActorCluster;
 use super::legacy;
 use super::node_server::{ByteStream, Session, Side};
+use aspen_transport::DialFailure;
 use aspen_transport::peer::connection::control::{ControlConnection, ControlProtocol};
 
 /// Capacity of the queue of incoming connections that wait to be served. Each member opens only one connection at a time, so few
@@ -87,7 +88,9 @@ impl Connections {
 async fn keep_dialing(cluster: ActorCluster, peer: NodeId) {
     let mut pause_ms = RECONNECT_MIN_MS;
     loop {
-        let served = async { serve(&cluster, dial(&cluster, peer).await?, Side::Opener).await };
+        let served = async {
+            serve(&cluster, dial(&cluster, peer).await?, Side::Opener).await.map_err(DialFailure::from)
+        };
         match served.await {
             Ok(()) => pause_ms = RECONNECT_MIN_MS,
             Err(reason) => {
@@ -100,7 +103,7 @@ async fn keep_dialing(cluster: ActorCluster, peer: NodeId) {
     }
 }
 
-async fn dial(cluster: &ActorCluster, peer: NodeId) -> Result<ControlConnection, String> {
+async fn dial(cluster: &ActorCluster, peer: NodeId) -> Result<ControlConnection, DialFailure> {
     let protocol = || match legacy::is_spoken_by(&cluster.dialer, peer) {
         true => ControlProtocol::Legacy,
         false => ControlProtocol::Actors,
@@ -109,7 +112,7 @@ async fn dial(cluster: &ActorCluster, peer: NodeId) -> Result<ControlConnection,
     // Check the protocol again. The handshake on this connection may have just revealed that the member was upgraded, and so
     // needs another protocol.
     if dialed.protocol != protocol() {
-        return Err("it was restarted with another version".to_owned());
+        return Err("it was restarted with another version".to_owned().into());
     }
     Ok(dialed)
 }

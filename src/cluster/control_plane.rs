@@ -22,7 +22,7 @@ use super::legacy;
 use super::messages::{AgentAnswer, LeaderAnswer, LeaderCall};
 use super::node_server::NodeServerHandle;
 use super::reachability::{Lost, Reachability};
-use aspen_transport::Dialer;
+use aspen_transport::{DialFailure, Dialer};
 
 /// A handle for calling any member's control actor, which serves status reports and administrative operations. Holds this node's
 /// own control actor and its `ractor_cluster` server. Clones share both.
@@ -82,7 +82,7 @@ impl ActorCluster {
                 legacy::operate(node_id, &open, request, timeout).await
             }
             (None, _) => {
-                let Lost { since_ms, reason } = self.lost(node_id);
+                let Lost { since_ms, reason, .. } = self.lost(node_id);
                 return Err(AgentError::Unreachable { node_id, since_ms, reason });
             }
         };
@@ -103,7 +103,10 @@ impl ActorCluster {
         let lost = self.members.lost(node_id);
         // Prefer the last error of Raft's connections to this member, because it describes the cause better than the control
         // connection's error.
-        Lost { reason: self.dialer.last_error(node_id).unwrap_or(lost.reason), ..lost }
+        match self.dialer.last_failure(node_id) {
+            Some(DialFailure { reason, occupant }) => Lost { since_ms: lost.since_ms, reason, occupant },
+            None => lost,
+        }
     }
 
     pub(crate) fn control_actor_of(&self, node_id: NodeId) -> Option<ControlRef> {

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use aspen_model::NodeId;
 use aspen_model::clock::now_ms;
+use aspen_service::doctor::Occupant;
+use aspen_transport::DialFailure;
 use iroh::endpoint::Connection;
 
 use super::report_delta::Base;
@@ -18,6 +20,8 @@ pub(crate) struct Lost {
     /// When the member became unreachable, in milliseconds since 1970.
     pub since_ms: u64,
     pub reason: String,
+    /// What runs at the member's address, if the failure shows that.
+    pub occupant: Option<Occupant>,
 }
 
 /// The connection and reachability of each member.
@@ -91,18 +95,22 @@ impl Reachability {
 
     /// Records that a member did not answer. If it is already marked as lost, the time of the first failure
     /// is kept.
-    pub fn note_lost(&self, peer: NodeId, since_ms: u64, reason: String) {
+    pub fn note_lost(&self, peer: NodeId, since_ms: u64, failure: impl Into<DialFailure>) {
+        let DialFailure { reason, occupant } = failure.into();
         let mut members = self.lock();
         let lost = &mut members.entry(peer).or_default().lost;
         let since_ms = lost.as_ref().map_or(since_ms, |before| before.since_ms);
-        *lost = Some(Lost { since_ms, reason });
+        *lost = Some(Lost { since_ms, reason, occupant });
     }
 
     /// Returns why a member cannot be called, and since when. If no failure is recorded, the time is the
     /// start of this process.
     pub fn lost(&self, peer: NodeId) -> Lost {
-        let never =
-            || Lost { since_ms: self.began_ms, reason: "there has been no connection to it yet".to_owned() };
+        let never = || Lost {
+            since_ms: self.began_ms,
+            reason: "there has been no connection to it yet".to_owned(),
+            occupant: None,
+        };
         self.lock().get(&peer).and_then(|member| member.lost.clone()).unwrap_or_else(never)
     }
 
@@ -128,7 +136,7 @@ mod tests {
         let (members, peer) = (Reachability::default(), NodeId(2));
         members.note_lost(peer, 10, "first".to_owned());
         members.note_lost(peer, 20, "second".to_owned());
-        assert_eq!(members.lost(peer), Lost { since_ms: 10, reason: "second".to_owned() });
+        assert_eq!(members.lost(peer), Lost { since_ms: 10, reason: "second".to_owned(), occupant: None });
         members.note_answer(peer);
         members.note_lost(peer, 30, "third".to_owned());
         assert_eq!(members.lost(peer).since_ms, 30);

@@ -19,18 +19,22 @@ use aspen_model::{
 use aspen_raft::clock_offset::ClockOffset;
 
 pub use self::access::Fingerprints;
+pub use self::topology::Occupant;
 use self::topology::{Node, Outage, Topology};
 
 /// Diagnoses the cluster from the viewpoint of node `own`. A member with no report in `answers` counts as down. The exception is
 /// a member that is known to follow the leader and merely has no connection to `own`.
+///
+/// `occupants` says what runs at the addresses of unreachable members, as far as that is known.
 pub fn diagnose(
     own: NodeId,
     members: &[Member],
     joint_voters: &[BTreeSet<NodeId>],
     answers: &[(NodeView, Option<ClockOffset>)],
+    occupants: &BTreeMap<NodeId, Occupant>,
     fingerprints: &BTreeMap<NodeId, Fingerprints>,
 ) -> Diagnosis {
-    let topology = Topology::new(own, members, joint_voters, answers);
+    let topology = Topology::new(own, members, joint_voters, answers, occupants);
     let named = topology.named(own);
     let own_report =
         answers.iter().find(|(view, _)| view.node_id == own).and_then(|(view, _)| view.report.as_ref());

@@ -36,6 +36,7 @@ pub use aspen_raft::guard::OpenedStorage;
 pub use self::network::endpoint::quic::LinkTimeouts;
 pub use self::network::endpoint::{BindError, EndpointSettings, NodeEndpoint};
 pub use self::peer::connection::dialer::Dialer;
+pub use self::peer::connection::errors::DialFailure;
 pub use self::peer::connection::links::PeerConnection;
 pub use self::peer::connection::rate_limit::UNAUTHENTICATED_CALLERS_MAX_COUNT;
 

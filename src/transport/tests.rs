@@ -12,6 +12,7 @@ mod half_begun;
 mod handshake;
 mod heartbeats;
 mod key_exchange;
+mod occupants;
 mod reach;
 mod relay;
 mod samples;

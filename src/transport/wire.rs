@@ -3,5 +3,6 @@
 pub(crate) mod frame;
 pub mod messages;
 pub(crate) mod mux;
+pub(crate) mod phrases;
 pub(crate) mod protocols;
 pub(crate) mod raft;

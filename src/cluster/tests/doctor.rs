@@ -5,7 +5,7 @@ use aspen_model::{
     PublicKey, Role, Severity,
 };
 use aspen_raft::clock_offset::ClockOffset;
-use aspen_service::doctor::{Fingerprints, diagnose};
+use aspen_service::doctor::{Fingerprints, Occupant, diagnose};
 
 use crate::test_reports::{healthy, report, vitals};
 
@@ -17,6 +17,7 @@ struct Cluster {
     joint_voters: Vec<BTreeSet<NodeId>>,
     views: Vec<NodeView>,
     clock: Option<ClockOffset>,
+    occupants: BTreeMap<NodeId, Occupant>,
     fingerprints: BTreeMap<NodeId, Fingerprints>,
 }
 
@@ -41,6 +42,7 @@ impl Cluster {
             views: healthy(count.into()),
             joint_voters: Vec::new(),
             clock: None,
+            occupants: BTreeMap::new(),
             fingerprints: BTreeMap::new(),
         }
     }
@@ -87,7 +89,7 @@ impl Cluster {
 
     fn diagnose(&self) -> Diagnosis {
         let answers: Vec<_> = self.views.iter().map(|view| (view.clone(), self.clock)).collect();
-        diagnose(NodeId(1), &self.members, &self.joint_voters, &answers, &self.fingerprints)
+        diagnose(NodeId(1), &self.members, &self.joint_voters, &answers, &self.occupants, &self.fingerprints)
     }
 
     /// Checks the losses that are not survived, and the codes of the findings.
@@ -350,20 +352,21 @@ fn advice_fits_the_way_of_forming_and_yields_to_the_reconciler() {
     let growing = Cluster::new(2, 1).reporting(1, Severity::Note, "membership_changes", "node 3 gets a vote");
     growing.advises("too_few_voters", "by itself");
 
-    let down = |reason: &str| {
+    let down = |occupant: Option<Occupant>| {
         let mut cluster = Cluster::new(3, 0);
         cluster.view(3).report = None;
-        cluster.view(3).reason = Some(reason.to_owned());
+        cluster.view(3).reason = Some("no connection".to_owned());
+        cluster.occupants.extend(occupant.map(|occupant| (NodeId(3), occupant)));
         cluster
     };
-    down("timeout").advises("member_down", "member remove 3");
-    down("error 120: peer doesn't support any known protocol").advises("member_down", "a new ID");
+    down(None).advises("member_down", "member remove 3");
+    down(Some(Occupant::Waiting)).advises("member_down", "a new ID");
     for (code, message, part) in [
         ("membership_waits", "node 31 waits", "in its place in `peers`"),
         ("membership_waits", "node 3 waits", "the leader's finding"),
         ("member_not_declared", "node 3 is a member", "member remove 3"),
     ] {
-        down("timeout")
+        down(None)
             .listing(&[&[2, 3]])
             .reporting(1, Severity::Note, code, message)
             .advises("member_down", part);

@@ -33,6 +33,8 @@ fn reported<'a>(topology: &'a Topology<'a>, codes: &'a [&str]) -> impl Iterator<
     findings.filter(|finding| codes.contains(&finding.code.as_str())).map(|finding| finding.message.as_str())
 }
 
+/// Whether a finding is about the node `id`. The released `Finding` has no field for its subject, so the form `node ID`
+/// in the messages of the reconciler must stay stable.
 fn mentions(message: &str, id: NodeId) -> bool {
     message
         .split(&format!("node {id}"))
@@ -65,7 +67,7 @@ pub(super) fn bring_back(topology: &Topology<'_>, node: &Node<'_>) -> String {
         return "follow the leader's finding about this member".to_owned();
     }
     let setting = setting(topology).filter(|_| !is_reported(&["member_not_declared"]));
-    let first = match (node.occupant(), setting) {
+    let first = match (node.occupant, setting) {
         (None, _) => "start it, or check its network",
         // Never advise removing this member. A cloned machine has the node ID of its original, so the removal could hit
         // whichever of the two is healthy.
@@ -93,7 +95,7 @@ mod tests {
 
     use super::*;
 
-    fn advice_for(reason: &str) -> String {
+    fn advice_for(occupant: Option<Occupant>) -> String {
         let member = Member {
             node_id: NodeId(3),
             role: Role::Follower,
@@ -110,7 +112,8 @@ mod tests {
         let node = Node {
             member: &member,
             report: None,
-            reason: Some(reason),
+            reason: None,
+            occupant,
             clock: None,
             is_behind_leader: false,
         };
@@ -120,23 +123,16 @@ mod tests {
 
     #[test]
     fn a_running_member_in_conflict_is_neither_started_nor_removed() {
-        for reason in [
-            "node 3 may hold committed writes that its cluster lacks. `aspen status` on it says what to do",
-            "nodes 3 and 1 have committed different writes",
-            "another process of node 1 still runs, so one of the two is a copy",
-        ] {
-            let advice = advice_for(reason);
-            assert!(advice.contains("stop all copies first"), "{advice}");
-            assert!(!advice.contains("start it") && !advice.contains("member remove"), "{advice}");
-        }
-        assert!(advice_for("timeout").starts_with("start it"));
+        let advice = advice_for(Some(Occupant::Conflicting));
+        assert!(advice.contains("stop all copies first"), "{advice}");
+        assert!(!advice.contains("start it") && !advice.contains("member remove"), "{advice}");
+        assert!(advice_for(None).starts_with("start it"));
     }
 
     #[test]
     fn a_running_machine_that_stays_out_may_have_been_refused_as_a_copy() {
-        for reason in ["the data directory of node 3 was rolled back", "its machine waits for a new node ID"]
-        {
-            assert!(advice_for(reason).contains("delete the file `refused-copy`"), "{reason}");
+        for occupant in [Occupant::Refusing, Occupant::Waiting] {
+            assert!(advice_for(Some(occupant)).contains("delete the file `refused-copy`"), "{occupant:?}");
         }
     }
 }

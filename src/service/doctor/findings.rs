@@ -139,7 +139,7 @@ fn health(own: &str, topology: &Topology<'_>, node: &Node<'_>) -> Option<Finding
     let id = node.named();
     let (code, problem, action) = match node.fault()? {
         Fault::Down => {
-            let reason = match node.occupant() {
+            let reason = match node.occupant {
                 Some(Occupant::Waiting) => "its machine runs without its data, and waits for a new node ID",
                 Some(Occupant::OtherKey) => {
                     "a node with another key answers at its address, as after the loss of its data"

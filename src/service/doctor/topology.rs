@@ -5,7 +5,7 @@
 //! members is assumed to survive the failure. A relayed path survives if its relay does, or if both ends can switch to a relay
 //! that another running member serves.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use aspen_membership::reconciler::report::NO_DISK_SPACE;
@@ -30,8 +30,8 @@ const LAG_MAX_MS: u64 = 5_000;
 const HEARD_WITHIN_MS: u64 = 1_500;
 
 /// What is running at the address of a member that sent no report, as inferred from the connection error.
-#[derive(Clone, Copy)]
-pub(super) enum Occupant {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Occupant {
     /// The member's machine is running, but waits for the cluster to assign it a new node ID.
     Waiting,
     /// A node answers there, but its public key is not the member's.
@@ -43,26 +43,13 @@ pub(super) enum Occupant {
     Conflicting,
 }
 
-/// Maps phrases in the transport's error messages to what is running at a member's address. The phrase "doesn't support any
-/// known protocol" identifies an older build that is waiting for a new node ID.
-const OCCUPANTS: [(&str, Occupant); 9] = [
-    ("may hold committed writes", Occupant::Conflicting),
-    ("have committed different writes", Occupant::Conflicting),
-    ("one of the two is a copy", Occupant::Conflicting),
-    ("waits for a new node ID", Occupant::Waiting),
-    ("doesn't support any known protocol", Occupant::Waiting),
-    ("another key answers", Occupant::OtherKey),
-    ("it rejected this node", Occupant::Refusing),
-    ("it refused the connection", Occupant::Refusing),
-    ("data directory", Occupant::Refusing),
-];
-
 /// A member, with the report that it sent to this node or the reason why there is none.
 pub(super) struct Node<'a> {
     pub member: &'a Member,
     pub report: Option<&'a NodeReport>,
     /// Why there is no report.
     pub reason: Option<&'a str>,
+    pub occupant: Option<Occupant>,
     pub clock: Option<ClockOffset>,
     /// Whether the member follows the leader although it has no connection to this node.
     pub is_behind_leader: bool,
@@ -99,11 +86,6 @@ impl<'a> Node<'a> {
     /// The findings that the member itself has reported.
     pub fn findings(&self) -> &'a [Finding] {
         self.vitals().map_or(&[], |vitals| &vitals.findings)
-    }
-
-    pub fn occupant(&self) -> Option<Occupant> {
-        let reason = self.reason?;
-        OCCUPANTS.into_iter().find(|(words, _)| reason.contains(words)).map(|(_, occupant)| occupant)
     }
 
     pub fn is_voter(&self) -> bool {
@@ -174,6 +156,7 @@ impl<'a> Topology<'a> {
         members: &'a [Member],
         joint_voters: &'a [BTreeSet<NodeId>],
         answers: &'a [(NodeView, Option<ClockOffset>)],
+        occupants: &BTreeMap<NodeId, Occupant>,
     ) -> Self {
         let has_path = |from: NodeId, to: NodeId| {
             let report = answers
@@ -191,6 +174,7 @@ impl<'a> Topology<'a> {
                 member,
                 report: answer.and_then(|(view, _)| view.report.as_ref()),
                 reason: answer.and_then(|(view, _)| view.reason.as_deref()),
+                occupant: occupants.get(&member.node_id).copied(),
                 clock: answer.and_then(|(_, clock)| *clock),
                 is_behind_leader: member.node_id != own
                     && !has_path(own, member.node_id)

@@ -41,11 +41,6 @@ pub(crate) const RELAY_ARRIVALS_OF_SOURCE_MAX_COUNT: usize = 64;
 /// Time for a caller of the relay to prove its key. When the relay stops, it also waits this long for all connections to end.
 pub(crate) const RELAY_HANDSHAKE_TIMEOUT_MS: u64 = 5_000;
 
-/// The reason that the relay sends to a caller whose public key it does not admit. Clients recognize this text, so it must stay
-/// stable.
-pub(crate) const NOT_ADMITTED: &str =
-    "this relay serves only a cluster's members, declared peers and clients";
-
 const _: () = assert!(RELAY_ARRIVALS_OF_SOURCE_MAX_COUNT * 2 <= RELAY_ARRIVALS_MAX_COUNT);
 
 /// Returns the relay server's extra HTTP routes. There is only one: the probe with which endpoints measure their latency to the relay.

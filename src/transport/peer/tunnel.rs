@@ -37,15 +37,6 @@ pub(crate) const HELLO_MAX_BYTES: u64 = crate::wire::protocols::CLIENT_HELLO_MAX
 /// The QUIC close code by which a node tells a client that it may try again.
 const NOT_NOW: u32 = 503;
 
-/// The reason with which a node closes the connection if the client's hello names another cluster. Clients compare the text, so
-/// it must stay stable.
-const OTHER_CLUSTER_REASON: &str = "it is not a member of the ticket's cluster";
-
-/// The reason with which a node closes the connection if the client's hello names a different but related cluster. Two clusters
-/// are related if `aspen-node recover` created one from the other. For an unrelated cluster, the reason is
-/// `OTHER_CLUSTER_REASON`. Clients compare the text, so it must stay stable.
-const RECOVERED: &str = "its cluster has another ID than the ticket's, because of `aspen-node recover`";
-
 /// The first message of a client. Must stay stable.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Hello {

@@ -29,7 +29,7 @@ async fn a_declared_peer_that_is_no_member_is_refused_and_not_called_unreachable
     introduce(&first, &second);
     for protocol in PROTOCOLS {
         let error = ControlConnection::dial(&first.transport, second.id(), protocol).await.unwrap_err();
-        assert!(error.contains("the key is not a member's"), "{error}");
+        assert!(error.reason.contains("the key is not a member's"), "{error}");
     }
     assert_eq!(first.transport.last_error(second.id()), None);
     assert!(second.control.is_empty());

@@ -12,7 +12,7 @@ use super::support::{
     send_half, send_raw, two_nodes,
 };
 use super::whole_members::eventually;
-use crate::peer::connection::errors::LinkError;
+use crate::peer::connection::errors::{LinkError, RefusalCause};
 use crate::peer::connection::links::ConnectionClass;
 use crate::peer::connection::rate_limit::UNAUTHENTICATED_OF_SOURCE_MAX_COUNT;
 use crate::peer::discovery::peers::KnownPeers;
@@ -98,7 +98,7 @@ async fn a_node_that_is_not_admitted_learns_why() {
     let (first, second) = (TestNode::start(1).await, TestNode::start(2).await);
     second.knows(&first.peer());
     let error = second.transport.connection(first.id(), ConnectionClass::Control).await.unwrap_err();
-    assert!(matches!(&error, LinkError::Refused(_)), "{error}");
+    assert!(matches!(&error, LinkError::Refused(_, RefusalCause::UnknownKey)), "{error}");
     assert!(error.to_string().contains("neither a member's nor a declared peer's"), "{error}");
     assert_eq!(second.transport.last_error(first.id()), Some(error.to_string()));
 
@@ -246,7 +246,7 @@ async fn a_removed_member_is_cut_off_and_does_not_come_back() {
     assert_eq!(first.transport.connections_of(second.peer().info.public_key), []);
 
     let error = second.transport.connection(first.id(), ConnectionClass::Control).await.unwrap_err();
-    assert!(matches!(error, LinkError::Refused(_)), "{error}");
+    assert!(matches!(error, LinkError::Refused(..)), "{error}");
     let asked = second.forwarding.forward(first.id(), ForwardRequest::ReadIndex(None), 5_000).await;
     assert!(asked.is_err());
     let error = first.transport.connection(second.id(), ConnectionClass::Control).await.unwrap_err();
@@ -285,7 +285,7 @@ async fn a_node_that_was_introduced_and_not_added_is_cut_off_and_one_that_was_kn
     assert_eq!(closed(&incoming).await.0, u64::from(REFUSED));
     assert_eq!(first.transport.book().to_keep(), [], "nor does it come back with a restart");
     let error = second.transport.connection(first.id(), ConnectionClass::Control).await.unwrap_err();
-    assert!(matches!(error, LinkError::Refused(_)), "{error}");
+    assert!(matches!(error, LinkError::Refused(..)), "{error}");
 
     first.transport.book().set_members(members([&second.peer()]));
     KnownPeers::new(first.transport.clone()).forget(&second.peer());

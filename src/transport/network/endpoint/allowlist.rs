@@ -16,6 +16,7 @@ use iroh::endpoint::{AfterHandshakeOutcome, Connection, EndpointHooks, Side, Var
 use crate::network::address_book::AddressBook;
 use crate::ticket::node::public_key;
 use crate::wire::messages::REFUSED;
+use crate::wire::phrases::UNKNOWN_KEY_REASON;
 use crate::wire::protocols::{Callers, Protocol};
 
 /// The maximum number of rejected public keys that are remembered, in order to limit how often each is logged. While this many
@@ -25,9 +26,6 @@ const REJECTED_KEYS_MAX_COUNT: usize = 64;
 /// How long to wait before logging the rejection of an unknown public key. If the key has become known by then, nothing is
 /// logged. Rejections are normal while a node joins, because it connects to the members before all of them know about it.
 const JOINING_GRACE_MS: u64 = 5_000;
-
-/// The reason that is sent to a caller with an unknown key, if the protocol is open to members and declared peers.
-pub(crate) const UNKNOWN_KEY_REASON: &str = "the key is neither a member's nor a declared peer's";
 
 /// Decides which public keys may connect to this node, and which protocols each may use.
 #[derive(Clone, Debug)]

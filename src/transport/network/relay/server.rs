@@ -35,8 +35,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::network::endpoint::NodeEndpoint;
 use crate::network::endpoint::relay_pass::RelayPass;
-use crate::network::relay_listener::{self, NOT_ADMITTED, RELAY_HANDSHAKE_TIMEOUT_MS, handlers};
+use crate::network::relay_listener::{self, RELAY_HANDSHAKE_TIMEOUT_MS, handlers};
 use crate::ticket::node::public_key;
+use crate::wire::phrases::NOT_ADMITTED;
 
 /// The interval at which the relay checks whether its connected callers are still admitted. A membership change triggers a check
 /// at once. A revoked client or ticket is noticed only by this periodic check.

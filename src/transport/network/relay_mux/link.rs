@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::network::relay_listener::NOT_ADMITTED;
+use crate::wire::phrases::NOT_ADMITTED;
 
 /// The most messages that may be queued for the connection to the relay. iroh's own queues hold about as many.
 const QUEUE_MAX_COUNT: usize = 256;

@@ -20,6 +20,7 @@ use crate::network::endpoint::quic::quic_of_unknown;
 use crate::peer::connection::rate_limit::{Entry, RateLimit, source_of};
 use crate::ticket::node::public_key;
 use crate::wire::messages::{ALPN_NAME, accepted_alpns};
+use crate::wire::phrases::WAITS;
 
 /// Timeout for iroh to close the endpoint and release its socket. Closing can take a while, because QUIC keeps a failed
 /// handshake for about three seconds.
@@ -27,9 +28,6 @@ const RELEASE_TIMEOUT_MS: u64 = 20_000;
 
 /// Pause between two checks whether the socket is released.
 const RELEASE_CHECK_INTERVAL_MS: u64 = 10;
-
-/// The close reason that this node sends while it waits for a new node ID. Members that dial the machine under its old ID receive it.
-const WAITS: &str = "it has no intact data, and waits for a new node ID";
 
 /// Closes `endpoint`. If it was bound to a fixed port, waits up to `RELEASE_TIMEOUT_MS` until that port can be bound again. The
 /// caller must drop all other references to the endpoint.

@@ -12,6 +12,7 @@ use iroh::endpoint::{Connection, VarInt};
 use tokio::sync::mpsc;
 
 use super::dialer::Dialer;
+use super::errors::DialFailure;
 use super::links::ConnectionClass;
 use crate::network::address_book::AddressBook;
 use crate::ticket::node::public_key;
@@ -54,18 +55,18 @@ impl ControlConnection {
     ///
     /// # Errors
     ///
-    /// A message that says why the connection failed.
+    /// A [`DialFailure`] that says why the connection failed.
     pub fn dial(
         dialer: &Dialer,
         peer: NodeId,
         protocol: ControlProtocol,
-    ) -> BoxFuture<'_, Result<Self, String>> {
+    ) -> BoxFuture<'_, Result<Self, DialFailure>> {
         Box::pin(async move {
             let class = match protocol {
                 ControlProtocol::Actors => ConnectionClass::Actor,
                 ControlProtocol::Legacy => ConnectionClass::Agent,
             };
-            let connection = dialer.connection(peer, class).await.map_err(|error| error.to_string())?;
+            let connection = dialer.connection(peer, class).await.map_err(|error| error.to_failure())?;
             Ok(ControlConnection { peer, protocol, connection })
         })
     }

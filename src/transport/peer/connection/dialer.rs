@@ -25,19 +25,19 @@ use tokio::sync::OwnedMutexGuard;
 
 use super::call::{CallError, Callee, call};
 use super::chosen_path::{dead_from_the_start, may_be_stale, unresponsive};
-use super::errors::LinkError;
+use super::errors::{DialFailure, LinkError, RefusalCause};
 use super::hello::Hellos;
-use super::links::{ConnectionClass, Links, PeerConnection, REMOVED, close};
+use super::links::{ConnectionClass, Links, PeerConnection, close};
 use super::peer_metrics;
 use crate::WIRE_CONNECT_TIMEOUT_MS;
 use crate::network::address_book::AddressBook;
 use crate::network::endpoint::NodeEndpoint;
-use crate::network::endpoint::allowlist::UNKNOWN_KEY_REASON;
 use crate::network::endpoint::observed::observe;
 use crate::network::endpoint::quic::quic_to_peer;
 use crate::peer::legacy;
 use crate::ticket::node::public_key;
 use crate::wire::messages::{self, DIAL_AGAIN, HelloProtocol, REFUSED, Refusal};
+use crate::wire::phrases::{REMOVED, UNKNOWN_KEY_REASON};
 
 /// If a dial gets no answer for this long, this node asks the other members for the dialed node's address. For comparison, a
 /// dial within one network takes a few milliseconds, and a lost packet is resent after a third of a second.
@@ -191,7 +191,7 @@ impl Dialer {
     /// a sign of this node's removal only if more than one member has rejected this node.
     fn follows_a_removal(&self, target: NodeId, error: &LinkError) -> bool {
         self.endpoint.book.lookup(target).is_none()
-            || matches!(error, LinkError::Renumbered | LinkError::Excluded(_))
+            || matches!(error, LinkError::Renumbered | LinkError::Excluded(..))
             || matches!(error, LinkError::Rejected { .. }) && self.links.rejected_by().len() > 1
     }
 
@@ -255,7 +255,7 @@ impl Dialer {
             return Err(LinkError::Connect(STOPPED.to_owned()));
         }
         if let Some(reason) = guard.reason().filter(|_| guard.stage().is_excluded()) {
-            return Err(LinkError::Excluded(reason));
+            return Err(LinkError::Excluded(reason, guard.stage()));
         }
         // Watch the node's other connections to see whether it responds. The new connection cannot show that, because it has no
         // packet statistics during its handshake.
@@ -298,9 +298,12 @@ impl Dialer {
                     Some(ConnectionError::ApplicationClosed(close))
                         if close.error_code == VarInt::from_u32(REFUSED) =>
                     {
-                        self.refused(target, reason, *close.reason == *UNKNOWN_KEY_REASON.as_bytes())
+                        let is_unknown = *close.reason == *UNKNOWN_KEY_REASON.as_bytes();
+                        let cause = if is_unknown { RefusalCause::UnknownKey } else { RefusalCause::Other };
+                        self.refused(target, reason, cause)
                     }
-                    _ => LinkError::Connect(reason),
+                    Some(other) => LinkError::of_closed(&other),
+                    None => LinkError::Connect(reason),
                 });
             }
         };
@@ -325,6 +328,7 @@ impl Dialer {
         let guard = self.guard();
         let own = self.node_id();
         let reason = refusal.to_string();
+        let cause = RefusalCause::of(refusal);
         match *refusal {
             // The peer claims that this node used to have a different data directory. This refusal does not name the peer's
             // cluster, so it proves nothing against a node that has a log. Mark the peer as unfit to take part in the cluster,
@@ -332,28 +336,28 @@ impl Dialer {
             Refusal::OtherIncarnation { node_id }
                 if node_id == own && self.hellos.storage.log.last().is_some() =>
             {
-                LinkError::Unfit { node_id: target, reason }
+                LinkError::Unfit { node_id: target, reason, cause }
             }
             Refusal::RolledBack { node_id } if node_id == own => {
                 guard.note_refusal(target).await;
-                LinkError::Unfit { node_id: target, reason }
+                LinkError::Unfit { node_id: target, reason, cause }
             }
             Refusal::OtherIncarnation { node_id }
             | Refusal::RolledBack { node_id }
-            | Refusal::TooOld { node_id, .. } => LinkError::Unfit { node_id, reason },
-            Refusal::Apart(_) => LinkError::Unfit { node_id: target, reason },
+            | Refusal::TooOld { node_id, .. } => LinkError::Unfit { node_id, reason, cause },
+            Refusal::Apart(_) => LinkError::Unfit { node_id: target, reason, cause },
             Refusal::OtherCluster { own: theirs, .. } => {
                 guard.note_foreign(key, target, theirs).await;
-                self.refused(target, reason, true)
+                self.refused(target, reason, cause)
             }
             Refusal::NotYou { .. } => {
                 // The peer knows this node's key under another node ID, perhaps because it was down while this machine got a new
                 // ID. Recording the rejection makes this node send its vouchers: signed statements of other members that prove
                 // the new ID.
                 self.links.note_rejected_by(target);
-                self.refused(target, reason, false)
+                self.refused(target, reason, cause)
             }
-            _ => self.refused(target, reason, false),
+            _ => self.refused(target, reason, cause),
         }
     }
 
@@ -379,12 +383,13 @@ impl Dialer {
     /// Returns the `LinkError` for a dial that `target` refused. `is_estranged` means that `target` does not know this node, or
     /// is in another cluster. If that is so and `target` is a member, the error is `Rejected`, because the member may have
     /// restarted without its data. In all other cases it is `Refused`.
-    fn refused(&self, target: NodeId, reason: String, is_estranged: bool) -> LinkError {
+    fn refused(&self, target: NodeId, reason: String, cause: RefusalCause) -> LinkError {
+        let is_estranged = matches!(cause, RefusalCause::UnknownKey | RefusalCause::OtherCluster);
         let is_member = self.endpoint.book.members().contains(&target);
         if is_member && is_estranged {
             return LinkError::Rejected { target, reason };
         }
-        LinkError::Refused(reason)
+        LinkError::Refused(reason, cause)
     }
 
     /// Connects to a node at all of its known addresses, and starts again if new addresses are learned meanwhile.
@@ -502,6 +507,11 @@ impl Dialer {
     /// Why the last attempt to reach a node failed, unless one has succeeded since.
     pub fn last_error(&self, node_id: NodeId) -> Option<String> {
         self.links.failures.of(node_id)
+    }
+
+    /// Like [`Self::last_error`], but also says what runs at the node's address.
+    pub fn last_failure(&self, node_id: NodeId) -> Option<DialFailure> {
+        self.links.failures.last(node_id).map(|(error, _)| error.to_failure())
     }
 
     /// Returns the newest cluster version that `peer`'s binary supports, as stated in its last hello message.

@@ -9,10 +9,13 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use aspen_membership::lineage::testimony::Stage;
 use aspen_model::NodeId;
+use aspen_service::doctor::Occupant;
 use iroh::endpoint::{ConnectError, ConnectingError, ConnectionError, TransportErrorCode};
 
-use crate::network::endpoint::allowlist::UNKNOWN_KEY_REASON;
+use crate::wire::messages::Refusal;
+use crate::wire::phrases::{names_conflict, says_waiting};
 
 /// How long a peer must keep rejecting this node as unknown before that is logged. Brief rejections are normal: a member that
 /// was down needs up to a second to learn which nodes have joined meanwhile.
@@ -25,6 +28,50 @@ const UNFIT_FOR: Duration = Duration::from_secs(10);
 /// The TLS alert that occurs if the node that answers does not have the key that was dialed.
 const UNKNOWN_CA: u8 = 48;
 
+/// The TLS alert of a node that accepts none of the offered protocols. An older build sends it while it waits for a new
+/// node ID.
+const NO_APPLICATION_PROTOCOL: u8 = 120;
+
+/// A failed attempt to reach a node, as other crates see it.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{reason}")]
+pub struct DialFailure {
+    /// The message for the operator. No decision may depend on it.
+    pub reason: String,
+    /// What runs at the node's address, if the failure shows that.
+    pub occupant: Option<Occupant>,
+}
+
+impl From<String> for DialFailure {
+    fn from(reason: String) -> Self {
+        Self { reason, occupant: None }
+    }
+}
+
+/// Why one of two nodes refused their connection, as far as a decision depends on it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RefusalCause {
+    /// The dialed node does not know this node's key.
+    UnknownKey,
+    OtherCluster,
+    /// The histories of the two nodes conflict, or one of them is a copy.
+    Conflict,
+    /// The binary of one of the two nodes does not support the cluster's version.
+    TooOld,
+    Other,
+}
+
+impl RefusalCause {
+    pub(super) fn of(refusal: &Refusal) -> Self {
+        match refusal {
+            Refusal::OtherCluster { .. } => Self::OtherCluster,
+            Refusal::TooOld { .. } => Self::TooOld,
+            Refusal::Apart(text) | Refusal::NotNoted(text) if names_conflict(text) => Self::Conflict,
+            _ => Self::Other,
+        }
+    }
+}
+
 /// Why a dial of another node failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum LinkError {
@@ -32,6 +79,9 @@ pub(crate) enum LinkError {
     Unknown,
     #[error("no connection: {0}")]
     Connect(String),
+    /// The dialed machine runs, but waits for a new node ID.
+    #[error("no connection: {0}")]
+    Waiting(String),
     #[error("no connection within {}", aspen_model::duration::human(*.0))]
     ConnectTimeout(Duration),
     #[error(
@@ -40,7 +90,7 @@ pub(crate) enum LinkError {
     )]
     OtherKey(NodeId),
     #[error("it refused the connection: {0}")]
-    Refused(String),
+    Refused(String, RefusalCause),
     /// The dialed node is a member, but it does not know this node or is in another cluster.
     #[error(
         "it rejected this node: {reason}. If the other members do the same, this node was removed from the cluster. If node {target} has been away since before this node joined and this lasts, restart it with `--peer` and the ticket in this node's file `endpoint`. Otherwise, if only node {target} does, either `aspen-node recover` was run there, and this node can join it with an empty data directory, or node {target} {}",
@@ -50,11 +100,11 @@ pub(crate) enum LinkError {
     /// The node `node_id` must not take part in the cluster: its data directory was lost or rolled back, or its binary is too
     /// old. It may be this node or the dialed one.
     #[error("{reason}")]
-    Unfit { node_id: NodeId, reason: String },
+    Unfit { node_id: NodeId, reason: String, cause: RefusalCause },
     /// This node did not dial, because it is excluded from its cluster. The rollback guard excludes a node whose log was rolled
     /// back or has diverged. The node's findings for `aspen doctor` give the reason.
     #[error("this node takes no part: {0}")]
-    Excluded(String),
+    Excluded(String, Stage),
     /// The peer runs a release whose messages this build does not support.
     #[error("{0}")]
     Legacy(String),
@@ -93,29 +143,65 @@ impl LinkError {
             {
                 Self::OtherKey(target)
             }
-            // Use the text of the underlying QUIC error, because iroh's own errors include their type names if `RUST_BACKTRACE`
-            // is set.
-            Some(cause) => Self::Connect(cause.to_string()),
+            Some(cause) => Self::of_closed(cause),
             None => Self::Connect(format!("{error:#}")),
+        }
+    }
+
+    /// Converts the reason why a new connection has ended without a refusal into a `LinkError`.
+    pub(super) fn of_closed(cause: &ConnectionError) -> Self {
+        let is_waiting = match cause {
+            ConnectionError::ApplicationClosed(close) => says_waiting(&close.reason),
+            ConnectionError::ConnectionClosed(close) => {
+                close.error_code == TransportErrorCode::crypto(NO_APPLICATION_PROTOCOL)
+            }
+            _ => false,
+        };
+        // Use the text of the underlying QUIC error, because iroh's own errors include their type names if
+        // `RUST_BACKTRACE` is set.
+        let reason = cause.to_string();
+        if is_waiting { Self::Waiting(reason) } else { Self::Connect(reason) }
+    }
+
+    pub(crate) fn to_failure(&self) -> DialFailure {
+        DialFailure { reason: self.to_string(), occupant: self.occupant() }
+    }
+
+    fn occupant(&self) -> Option<Occupant> {
+        match self {
+            Self::Waiting(_) => Some(Occupant::Waiting),
+            Self::OtherKey(_) => Some(Occupant::OtherKey),
+            Self::Refused(_, cause) | Self::Unfit { cause, .. } => match cause {
+                RefusalCause::Conflict => Some(Occupant::Conflicting),
+                RefusalCause::TooOld => None,
+                RefusalCause::UnknownKey | RefusalCause::OtherCluster | RefusalCause::Other => {
+                    Some(Occupant::Refusing)
+                }
+            },
+            Self::Excluded(_, Stage::Diverged) => Some(Occupant::Conflicting),
+            Self::Excluded(..) | Self::Rejected { .. } => Some(Occupant::Refusing),
+            Self::Unknown
+            | Self::Connect(_)
+            | Self::ConnectTimeout(_)
+            | Self::Legacy(_)
+            | Self::Restarted
+            | Self::Renumbered => None,
         }
     }
 
     /// Whether the dial failed because the node could not be reached. This is false if the node answered and refused the connection.
     pub(crate) fn is_lost(&self) -> bool {
-        matches!(self, Self::Connect(_) | Self::ConnectTimeout(_) | Self::OtherKey(_))
+        matches!(self, Self::Connect(_) | Self::Waiting(_) | Self::ConnectTimeout(_) | Self::OtherKey(_))
     }
 
     /// Whether the node was reached, and one of the two sides refused the connection.
     pub(crate) fn is_refusal(&self) -> bool {
-        matches!(self, Self::Refused(_) | Self::Rejected { .. } | Self::Unfit { .. } | Self::Legacy(_))
+        matches!(self, Self::Refused(..) | Self::Rejected { .. } | Self::Unfit { .. } | Self::Legacy(_))
     }
 
     /// Whether the dialed node refused because it does not know this node. That is normal for a moment after a join.
     fn is_unrecognized(&self) -> bool {
-        match self {
-            Self::Refused(reason) => reason.contains(UNKNOWN_KEY_REASON),
-            other => matches!(other, Self::Rejected { .. }),
-        }
+        matches!(self, Self::Refused(_, RefusalCause::UnknownKey) | Self::Rejected { .. })
     }
 
     fn kind(&self) -> FailureKind {
@@ -124,10 +210,11 @@ impl LinkError {
             | Self::Connect(_)
             | Self::ConnectTimeout(_)
             | Self::Restarted
-            | Self::Excluded(_)
+            | Self::Excluded(..)
+            | Self::Waiting(_)
             | Self::Renumbered => FailureKind::NotFound,
             Self::OtherKey(_) => FailureKind::OtherKey,
-            Self::Refused(_) | Self::Unfit { .. } | Self::Legacy(_) => FailureKind::Refused,
+            Self::Refused(..) | Self::Unfit { .. } | Self::Legacy(_) => FailureKind::Refused,
             Self::Rejected { .. } => FailureKind::Rejected,
         }
     }
@@ -219,7 +306,7 @@ impl Failures {
     /// reason is that the node has lost data, or that its binary is too old.
     pub(crate) fn unfit_because(&self, node_id: NodeId) -> Option<String> {
         self.lock().values().find_map(|failure| match &failure.last {
-            LinkError::Unfit { node_id: unfit, reason }
+            LinkError::Unfit { node_id: unfit, reason, .. }
                 if *unfit == node_id && failure.last_at.elapsed() < UNFIT_FOR =>
             {
                 Some(reason.clone())
@@ -297,7 +384,11 @@ mod tests {
     #[test]
     fn refusal_for_lost_data_stays_until_the_node_itself_gets_through() {
         let failures = Failures::default();
-        let lost_by = |node_id| LinkError::Unfit { node_id, reason: "rolled back".to_owned() };
+        let lost_by = |node_id| LinkError::Unfit {
+            node_id,
+            reason: "rolled back".to_owned(),
+            cause: RefusalCause::Other,
+        };
         failures.note(PEER, Some(&lost_by(NodeId(1))));
         failures.note_met(PEER);
         assert_eq!(failures.unfit_because(NodeId(1)).as_deref(), Some("rolled back"));
@@ -312,7 +403,7 @@ mod tests {
     #[test]
     fn refusal_of_a_node_that_is_no_member_yet_is_logged_only_if_it_lasts() {
         let failures = Failures::default();
-        let refused = LinkError::Refused(format!("closed by peer: {UNKNOWN_KEY_REASON} (code 403)"));
+        let refused = LinkError::Refused("closed by peer".to_owned(), RefusalCause::UnknownKey);
         failures.note(PEER, Some(&refused));
         assert!(failures.lock()[&PEER].logged.is_empty());
         make_older(&failures, REJECTION_LOGGED_AFTER_MS);

@@ -23,6 +23,7 @@ use crate::peer::legacy::read_opening;
 use crate::ticket::node::public_key;
 use crate::wire::frame::{StreamError, WIRE_MESSAGE_MAX_BYTES};
 use crate::wire::messages::{Hello, HelloMessage, HelloProtocol, Refusal, Welcome};
+use crate::wire::phrases::{COPY, DIFFERS, DIVERGED};
 
 /// How long a node waits for answers when it asks the other nodes about their logs and about runs of `aspen-node recover`. The
 /// time allows for a lost packet or a handshake with a relay. A starting node waits for these answers before it votes, so a
@@ -156,12 +157,10 @@ impl Hellos {
                 rolled_back(node_id)
             )),
             Reason::Diverged(node_id) => apart(format!(
-                "node {node_id} may hold committed writes that its cluster lacks. `aspen status` on it says what to do"
+                "node {node_id} {DIVERGED} that its cluster lacks. `aspen status` on it says what to do"
             )),
-            Reason::Differs => apart(format!("nodes {own} and {node_id} have committed different writes")),
-            Reason::Copy => {
-                apart(format!("another process of node {node_id} still runs, so one of the two is a copy"))
-            }
+            Reason::Differs => apart(format!("nodes {own} and {node_id} {DIFFERS}")),
+            Reason::Copy => apart(format!("another process of node {node_id} still runs, so {COPY}")),
             Reason::Again => Refusal::Restarted,
         }
     }

@@ -12,12 +12,9 @@ use iroh::{RelayUrl, TransportAddr};
 use tokio::sync::Mutex as AsyncMutex;
 
 use super::errors::{Failures, LinkError};
-use crate::network::endpoint::allowlist::UNKNOWN_KEY_REASON;
 use crate::ticket::node::public_key;
 use crate::wire::messages::{ALPN_ACTOR, ALPN_AGENT, ALPN_RAFT, ALPN_SNAPSHOT, DIAL_AGAIN, REFUSED};
-
-/// The reason with which the connections of a removed node are closed.
-pub(super) const REMOVED: &[u8] = b"removed from the cluster";
+use crate::wire::phrases::{REMOVED, UNKNOWN_KEY_REASON};
 
 /// Minimum pause between two dials of a peer that keeps refusing this node. The peer rate-limits unknown callers. More frequent
 /// dials would use up that limit, and this node could then not apply to the peer for a new node ID.

@@ -42,13 +42,13 @@ impl KnownPeers {
             Err(error) => error,
         };
         match error {
-            LinkError::Refused(reason) if self.dialer.links.rejected_by().contains(&peer.node_id) => {
+            LinkError::Refused(reason, cause) if self.dialer.links.rejected_by().contains(&peer.node_id) => {
                 if Gossip::new(self.dialer.clone()).ask_members_to_gossip(peer).await {
                     self.dialer.links.note_admitted_by(peer.node_id);
                     return self.dialer.connection(peer.node_id, ConnectionClass::Control).await.map(drop);
                 }
                 let to_do = "start it with the ticket of a member (`--peer`)";
-                Err(LinkError::Refused(format!("{reason}; {to_do}")))
+                Err(LinkError::Refused(format!("{reason}; {to_do}"), cause))
             }
             other => Err(other),
         }

@@ -7,6 +7,7 @@
 //!
 //! Each chunk has a timeout, and so has the installation. A transfer as a whole has none, because links can be slow.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use aspen_model::NodeId;
@@ -26,6 +27,7 @@ use crate::peer::connection::call::{Callee, call};
 use crate::peer::connection::dialer::Dialer;
 use crate::peer::connection::links::ConnectionClass;
 use crate::wire::messages::{InstallSnapshot, OfferAnswer, OfferGrowing, OfferSnapshot};
+use crate::wire::phrases::ARRIVED_CORRUPT;
 use crate::wire::raft::SnapshotReply;
 
 pub(crate) mod receive;
@@ -48,13 +50,6 @@ const CHUNKS_QUEUED_MAX_COUNT: usize = 8;
 /// How long the sender waits for the receiver's final answer after sending a chunk has failed. It is short, because a receiver
 /// sends that answer before it stops accepting chunks.
 const LAST_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The prefix of the error that a receiver returns if the snapshot fails verification. The sender matches on this text, so it
-/// must stay stable.
-const ARRIVED_CORRUPT: &str = "it arrived corrupt or incomplete";
-
-/// The prefix of the error message if the sender cannot read its own snapshot file.
-const UNREADABLE: &str = "the snapshot cannot be read";
 
 type Snapshot = SnapshotOf<TypeConfig, SnapshotData>;
 
@@ -90,11 +85,14 @@ pub(crate) async fn send(
     let transfer = async {
         let connection =
             dialer.connection(target, ConnectionClass::Snapshot).await.map_err(|error| error.to_string())?;
-        let transfer = Transfer { dialer, connection, target, vote, snapshot };
+        let transfer =
+            Transfer { dialer, connection, target, vote, snapshot, has_read_failed: AtomicBool::new(false) };
         let sent = transfer.run().await;
         // Verify the local snapshot file only if the failure suggests that the file is corrupt. In all other cases, reading the
         // file again is unnecessary, because the receiver verifies each chunk.
-        if sent.as_ref().is_err_and(|reason| blames_file(reason))
+        if sent
+            .as_ref()
+            .is_err_and(|reason| transfer.has_read_failed.load(Ordering::Relaxed) || blames_file(reason))
             && transfer.reader().is_current_snapshot(&transfer.snapshot.snapshot)
         {
             transfer.verify().await?;
@@ -110,8 +108,9 @@ pub(crate) async fn send(
     }
 }
 
+/// Whether `reason` is the receiver's answer that the snapshot has failed verification.
 fn blames_file(reason: &str) -> bool {
-    reason.starts_with(ARRIVED_CORRUPT) || reason.starts_with(UNREADABLE)
+    reason.starts_with(ARRIVED_CORRUPT)
 }
 
 /// One attempt to send a snapshot.
@@ -121,6 +120,8 @@ struct Transfer<'d> {
     target: NodeId,
     vote: Vote,
     snapshot: Snapshot,
+    /// Whether this node has failed to read its own snapshot file.
+    has_read_failed: AtomicBool,
 }
 
 impl Transfer<'_> {
@@ -158,6 +159,12 @@ impl Transfer<'_> {
         checked.map_err(|corruption| format!("it is corrupt: {corruption}"))
     }
 
+    /// Records that the snapshot file could not be read, and returns the error message.
+    fn note_unreadable(&self, error: impl std::fmt::Display) -> String {
+        self.has_read_failed.store(true, Ordering::Relaxed);
+        format!("the snapshot cannot be read: {error}")
+    }
+
     fn header(&self, len: u64) -> InstallSnapshot {
         InstallSnapshot { vote: self.vote, meta: self.snapshot.meta.clone(), len }
     }
@@ -173,7 +180,7 @@ impl Transfer<'_> {
 
     async fn offer_complete(&self) -> Offered {
         let (data, len) = (&self.snapshot.snapshot, self.snapshot.snapshot.len());
-        let checksum = data.checksum().await.map_err(|error| format!("{UNREADABLE}: {error}"))?;
+        let checksum = data.checksum().await.map_err(|error| self.note_unreadable(error))?;
         let offer = OfferSnapshot { header: self.header(len), checksum };
         let opened = call(Callee::Connected(&self.connection), install_timeout(len), |client| {
             client.bidi_streaming::<_, Bytes, _>(offer, CHUNKS_QUEUED_MAX_COUNT, 1)
@@ -235,7 +242,7 @@ impl Transfer<'_> {
         let bytes = length.max_bytes();
         tracing::info!(peer = %target, offset, bytes, "sending a snapshot of {length} to node {target}");
         let mut file = self.reader().throttled_chunks(data.clone(), offset);
-        let unreadable = |reason| format!("{UNREADABLE}: {reason}");
+        let unreadable = |reason: String| self.note_unreadable(reason);
         while let Some(chunk) = in_chunk_time(file.try_next()).await.map_err(unreadable)? {
             // Give up if a newer snapshot has replaced this one and less than half is sent. The log entries after this snapshot
             // are purged, so the receiver would need the newer snapshot too.

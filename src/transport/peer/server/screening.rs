@@ -24,7 +24,6 @@ use aspen_model::{AuthError, PublicKey};
 use iroh::endpoint::{IncomingZeroRttConnection, VarInt};
 
 use crate::network::endpoint::NodeEndpoint;
-use crate::network::endpoint::allowlist::UNKNOWN_KEY_REASON;
 use crate::peer::bootstrap::by_name::server::{self as by_name, NameServer};
 use crate::peer::bootstrap::join::{BUSY, JoinProtocol};
 use crate::peer::discovery::vouchers;
@@ -34,6 +33,7 @@ use crate::peer::tunnel::Hello;
 use crate::ticket::node::public_key;
 use crate::wire::frame::read_first_within;
 use crate::wire::messages::REFUSED;
+use crate::wire::phrases::UNKNOWN_KEY_REASON;
 use crate::wire::protocols::{Proof, Protocol};
 
 /// How many connections from unknown public keys iroh may complete. After that, this node screens callers: it rejects unknown

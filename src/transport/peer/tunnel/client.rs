@@ -23,12 +23,13 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::endpoint::{ClientEndpoint, TunnelError};
 use super::member::{Member, Trouble};
-use super::{ClientTicket, DRAIN_TIMEOUT, Hello, OTHER_CLUSTER_REASON, RECOVERED, nat};
+use super::{ClientTicket, DRAIN_TIMEOUT, Hello, nat};
 use crate::network::cause;
 use crate::network::endpoint::close_endpoint;
 use crate::network::endpoint::observed::ObservedAddresses;
 use crate::network::endpoint::quic::WIRE_STREAMS_MAX_COUNT;
 use crate::network::interfaces::client_source_for;
+use crate::wire::phrases::{OTHER_CLUSTER_REASON, RECOVERED};
 
 /// Pause between two checks whether the connected member can still serve this client.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -230,7 +231,7 @@ impl Tunnel {
         let mut reasons = format!("none answered within {} ms", within.as_millis());
         let dialing = async {
             loop {
-                match self.find(None).await {
+                match self.find(None).await.map_err(error_of) {
                     Err(TunnelError::Unreachable(newer)) => reasons = newer,
                     found => return found,
                 }
@@ -257,9 +258,9 @@ impl Tunnel {
             let answers = used.trouble() == Some(Trouble::NoLeader);
             self.current.send_replace(answers.then(|| used.connection.clone()));
             let has_met_other =
-                found.as_ref().is_err_and(|error| error.to_string().contains(OTHER_CLUSTER_REASON));
+                found.as_ref().is_err_and(|troubles| closed_with(troubles, OTHER_CLUSTER_REASON).is_some());
             let report = (self.endpoint.relay_refusals(), has_met_other);
-            match found {
+            match found.map_err(error_of) {
                 Ok(next) if next.trouble().is_none() || !answers => return Ok(next),
                 Err(TunnelError::Unreachable(reasons)) if !answers && !reported.contains(&report) => {
                     notify(TunnelEvent::Unreachable(cause::append(reasons, &report.0)));
@@ -274,7 +275,7 @@ impl Tunnel {
 
     /// Dials each member at most once, and returns the first one that has a leader. If none has, returns any member that admits
     /// this client's key. The current member `used` is dialed last, and only if its connection has closed.
-    async fn find(&self, used: Option<&Member>) -> Result<Member, TunnelError> {
+    async fn find(&self, used: Option<&Member>) -> Result<Member, Vec<(NodeId, Trouble)>> {
         let ClientTicket { members, secret, .. } = &self.ticket;
         let hello = &self.hello();
         let mut peers: Vec<_> = members.iter().collect();
@@ -311,22 +312,30 @@ impl Tunnel {
                 // If the client presented a ticket's secret, one refusal is final, because all members judge a ticket alike.
                 // Without a secret, try the other members, because only some of them may have the client's key in their
                 // settings.
-                Err(Trouble::Refused(reason)) if secret.is_some() => {
-                    return Err(TunnelError::Refused(reason));
+                Err(refusal @ Trouble::Refused(_)) if secret.is_some() => {
+                    return Err(vec![(node_id, refusal)]);
                 }
                 Err(trouble) => troubles.push((node_id, trouble)),
             }
         }
-        without_leader.ok_or_else(|| error_of(troubles))
+        without_leader.ok_or(troubles)
     }
+}
+
+/// Returns the first node that has closed its connection with `phrase` as the reason.
+fn closed_with(troubles: &[(NodeId, Trouble)], phrase: &str) -> Option<NodeId> {
+    troubles.iter().find_map(|(node_id, trouble)| match trouble {
+        Trouble::Closed(reason) | Trouble::Refused(reason) if reason == phrase => Some(*node_id),
+        _ => None,
+    })
 }
 
 fn error_of(mut troubles: Vec<(NodeId, Trouble)>) -> TunnelError {
     troubles.sort_by_key(|(node_id, _)| *node_id);
     let is_gone = |(_, trouble): &(_, Trouble)| matches!(trouble, Trouble::Closed(_) | Trouble::Silent);
-    let recovered = troubles.iter().find(|(_, trouble)| trouble.to_string() == RECOVERED);
-    if let Some((node_id, _)) = recovered.filter(|_| troubles.iter().all(is_gone)) {
-        return TunnelError::Recovered(*node_id);
+    let recovered = closed_with(&troubles, RECOVERED);
+    if let Some(node_id) = recovered.filter(|_| troubles.iter().all(is_gone)) {
+        return TunnelError::Recovered(node_id);
     }
     match troubles.first() {
         Some((_, first)) if troubles.iter().all(|(_, trouble)| matches!(trouble, Trouble::Refused(_))) => {

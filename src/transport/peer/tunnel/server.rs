@@ -22,7 +22,7 @@ use iroh::endpoint::{Connection, SendStream, VarInt};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::{HELLO_MAX_BYTES, Hello, NOT_NOW, OTHER_CLUSTER_REASON, RECOVERED, REPORT_INTERVAL_MS, Report};
+use super::{HELLO_MAX_BYTES, Hello, NOT_NOW, REPORT_INTERVAL_MS, Report};
 use crate::WIRE_CONNECT_TIMEOUT_MS;
 use crate::network::endpoint::observed::observe;
 use crate::peer::connection::dialer::Dialer;
@@ -31,6 +31,7 @@ use crate::ticket::join::JoinSecret;
 use crate::ticket::node::public_key;
 use crate::wire::frame::write_message;
 use crate::wire::messages::REFUSED;
+use crate::wire::phrases::{OTHER_CLUSTER_REASON, RECOVERED};
 
 /// The most members that a node lists in its status report to a tunnel client. The number is limited, because the client may
 /// dial all of them when its current member fails.

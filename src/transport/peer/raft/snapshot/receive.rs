@@ -16,9 +16,10 @@ use irpc::WithChannels;
 use irpc::channel::mpsc;
 use openraft::raft::SnapshotResponse;
 
-use super::{ARRIVED_CORRUPT, Length, Snapshot, WIRE_SNAPSHOT_CHUNK_TIMEOUT_MS, in_install_time};
+use super::{Length, Snapshot, WIRE_SNAPSHOT_CHUNK_TIMEOUT_MS, in_install_time};
 use crate::peer::handlers::Handlers;
 use crate::wire::messages::{InstallSnapshot, OfferAnswer, OfferGrowing, SnapshotRpcMessage};
+use crate::wire::phrases::ARRIVED_CORRUPT;
 use crate::wire::raft::SnapshotReply;
 
 /// The disk space that receiving and installing a snapshot needs, as a multiple of the snapshot's size. It covers the snapshot's

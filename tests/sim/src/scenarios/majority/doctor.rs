@@ -18,7 +18,8 @@ pub(super) fn calls_safe(cluster: &Cluster) -> bool {
     let status = asked.status();
     let members = status.members.iter().filter_map(|member| controller(member.node_id));
     let answers: Vec<_> = members.map(|member| (view(member.status()), None)).collect();
-    diagnose(status.node_id, &status.members, &asked.joint_voters(), &answers, &[].into()).is_fault_tolerant
+    diagnose(status.node_id, &status.members, &asked.joint_voters(), &answers, &[].into(), &[].into())
+        .is_fault_tolerant
 }
 
 fn view(status: ClusterStatus) -> NodeView {
