@@ -32,7 +32,11 @@ pub(super) fn hint(arguments: &[OsString]) -> Option<String> {
     // Give no hint for `restore`, `undo` or `history` with `--key`. There, the flag selects keys, and is not etcdctl's TLS
     // key. A suggested command that lost the flag would change other keys too.
     let has_key = arguments.iter().any(|word| word.as_encoded_bytes().starts_with(b"--key"));
-    if has_key && rest.iter().any(|word| word == "restore" || word == "undo" || word == "history") {
+    if has_key
+        && rest
+            .iter()
+            .any(|word| word == "restore" || word == "undo" || word == "revert" || word == "history")
+    {
         return None;
     }
     let typed = if rest.is_empty() { Words::of(&["status"]) } else { Words::of(&rest) };

@@ -240,6 +240,7 @@ pub enum LeaseCommand {
         id: u64,
     },
     /// Show a lease's remaining time to live and its keys
+    #[command(alias = "get")]
     Show {
         /// The lease ID, in hexadecimal
         #[arg(value_parser = hexadecimal)]
@@ -248,6 +249,7 @@ pub enum LeaseCommand {
     /// List all leases
     List,
     /// Revoke a lease, and delete its keys
+    #[command(aliases = ["delete", "remove", "del"])]
     Revoke {
         /// The lease ID, in hexadecimal
         #[arg(value_parser = hexadecimal)]

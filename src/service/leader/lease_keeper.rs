@@ -147,6 +147,7 @@ impl LeaseKeeper {
         };
         let read_index = confirmed.map_err(|error| match error {
             KvError::Stopping { .. } => Attempt::Done(Err(error.into())),
+            KvError::NoQuorum { reason, .. } => Attempt::NotDelivered(reason),
             error => Attempt::NotDelivered(error.to_string()),
         })?;
         let Replica { reader, timings, .. } = &*self.replica;
