@@ -32,7 +32,7 @@ pub enum Why {
     Untimed,
     #[error("the chains contradict each other about that time, as after a wrong clock")]
     Contradicted,
-    #[error("users, roles or authentication changed at an unknown moment, so only keys can be restored")]
+    #[error("users, roles or authentication may have changed then, so only keys can be restored")]
     Users,
 }
 
