@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use aspen_store::copies::backup::ChainId;
+use aspen_store::copies::backup::{ChainId, Position};
 
 use super::name::{self, Entry, PREFIX, Parser};
 use super::target::Target;
@@ -22,6 +22,10 @@ const BATCH_FILES_MAX_COUNT: usize = 500_000;
 /// A restore lists this many chains that have a full backup on each side of its target. They can stand in for a broken
 /// chain, or show that a clock was wrong. It is as many as the service keeps by default.
 const NEIGHBOURS_COUNT: usize = 7;
+
+/// A chain is not continued once this many chains have begun after its end. The margin is for full backups that are
+/// still being uploaded.
+const OVERTAKING_COUNT: usize = NEIGHBOURS_COUNT - 2;
 
 /// What is known about a chain before its files are listed.
 #[derive(Clone, Copy, Debug)]
@@ -45,6 +49,18 @@ pub async fn index(directory: &Destination, prefix: &str) -> Result<Vec<Indexed>
     let skip = |name: &str| Parser::default().parse(name, 0).map(|(id, _)| name::after_changes(id));
     directory.skim(prefix, add, skip).await?;
     Ok(chains.into_values().collect())
+}
+
+/// Whether so many chains have begun after `end` that a restore could overlook a file that continues `chain` from there.
+pub async fn is_overtaken(
+    directory: &Destination,
+    chain: ChainId,
+    end: Position,
+) -> Result<bool, StorageError> {
+    let chains = index(directory, &format!("{PREFIX}{}", chain.cluster_id)).await?;
+    let later =
+        chains.iter().filter(|other| other.has_base && other.id > chain && other.id.base.includes(end));
+    Ok(later.count() >= OVERTAKING_COUNT)
 }
 
 /// Divides chains into groups whose files fit into memory together.
@@ -96,7 +112,8 @@ fn neighbourhood(chains: &[Indexed], first: Target, last: Target) -> Range<usize
 }
 
 /// Finds the cluster's chains that have changes after the start of `chain`. On S3, it is sure to find only those in
-/// which a file begins after that start.
+/// which a file begins after that start. That suffices for the newest state, because a writer asks [`is_overtaken`]
+/// before it stores a file that spans a pause.
 async fn written_after(directory: &Destination, chain: ChainId) -> Result<BTreeSet<ChainId>, StorageError> {
     let mut parser = Parser::default();
     let mut found = BTreeSet::new();

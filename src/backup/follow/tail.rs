@@ -43,6 +43,8 @@ pub(super) enum End {
     RolledBack,
     #[error("its times are ahead of the cluster's clock")]
     Clock,
+    #[error("several later chains have begun since this command last wrote to it")]
+    Overtaken,
     #[error("one of its files is missing or truncated")]
     Incomplete,
     #[error("its file {0} is corrupt")]

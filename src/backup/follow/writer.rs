@@ -8,6 +8,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
+use aspen_model::clock::now_ms;
 use aspen_store::copies::backup::Position;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -16,8 +17,8 @@ use super::feed::Feed;
 use super::job::{Halt, Job};
 use super::poll::Poll;
 use super::tail::{End, Tail};
-use crate::chain::ChangeFile;
 use crate::chain::mark::Kind;
+use crate::chain::{self, ChangeFile};
 
 /// Time between two polls of the cluster. The goal is to store each change within ten seconds, and this interval leaves most of
 /// that time for a failover and an upload.
@@ -33,6 +34,9 @@ const POLL_WAIT_MS: u64 = 4_000;
 const FRESH_MS: u64 = 10_000;
 
 const _: () = assert!(ROUND_MS + POLL_WAIT_MS < FRESH_MS);
+
+/// If the chain has not been up to date for this long, the writer looks for later chains before it continues.
+const BEHIND_MAX_MS: u64 = 10_000;
 
 /// If the cluster has no changes for this long, the writer stores a file without changes. That file proves that nothing changed
 /// during its period.
@@ -63,6 +67,9 @@ pub(super) struct Writer {
     /// The last instant at which the chain was known to have all of the cluster's changes. It is cleared when it is reported to
     /// the cluster.
     complete_at: Option<Instant>,
+    /// When the chain was last up to date, or was found not to be overtaken. It is a time of the wall clock, because an
+    /// `Instant` stands still while the machine is suspended.
+    current_at_ms: u64,
     last_kind: Kind,
 }
 
@@ -77,6 +84,7 @@ impl Writer {
             due: Instant::now() + Duration::from_millis(ROUND_MS),
             file_due: Instant::now(),
             complete_at: None,
+            current_at_ms: now_ms(),
             last_kind: Kind::Timed,
             tail,
         }
@@ -149,8 +157,10 @@ impl Writer {
         // If this round fails, or does not store all changes, the next round starts at once.
         self.due = Instant::now();
         let seen = self.feed.seen();
+        let polled_ms = now_ms();
         let mut poll = self.poll(job).await?;
         self.tail.observe(&poll, seen).map_err(Halt::Ended)?;
+        self.end_if_overtaken(job).await?;
         self.feed.reach(poll.reach()).await;
         if self.feed.failure.is_some() {
             // The watch may have ended because the cluster was restored from a backup. The polled leases and users would then be
@@ -162,6 +172,7 @@ impl Writer {
                 Duration::from_millis(if self.tail.are_users_changing() { RETRY_PAUSE_MS } else { ROUND_MS });
             self.fresh_until = poll.reading.received + Duration::from_millis(FRESH_MS);
             self.complete_at = self.has_base.then_some(poll.reading.sent);
+            self.current_at_ms = self.current_at_ms.max(polled_ms);
         }
         match self.feed.failure.take() {
             Some(error) if error.code() == "compacted" => Err(Halt::Ended(End::Compacted)),
@@ -169,6 +180,20 @@ impl Writer {
             Some(error) => Err(error.into()),
             None => Ok(()),
         }
+    }
+
+    /// Ends the chain if other instances of the command have started several chains while this one was behind. The newest
+    /// changes must then go into a recent chain, where a restore looks for them.
+    async fn end_if_overtaken(&mut self, job: &Job<'_>) -> Result<(), Halt> {
+        if now_ms().abs_diff(self.current_at_ms) <= BEHIND_MAX_MS {
+            return Ok(());
+        }
+        let is_overtaken = chain::is_overtaken(&job.settings.directory, self.tail.id, self.tail.end);
+        if self.feed.during(Box::pin(is_overtaken)).await? {
+            return Err(Halt::Ended(End::Overtaken));
+        }
+        self.current_at_ms = now_ms();
+        Ok(())
     }
 
     /// Reports to the cluster how up to date the chain was after the last round, and then polls the cluster. If the poll fails

@@ -145,3 +145,29 @@ async fn command_outlasts_a_full_absent_or_archived_store() {
     assert_eq!(follow("--keep 1").await_line("deleted"), first);
     assert_eq!(keys(&site.restore(&location).await).await, ["a", "b", "c"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn writer_that_missed_many_chains_stores_new_changes_where_a_restore_looks() {
+    let (site, cluster, store) = (Site::new(), Cluster::start(1, &[]).await, Arc::<Mutex<Store>>::default());
+    let location = start(&site, store.clone()).await;
+    let follow =
+        |flags| Follower::start(site.command(&cluster, &format!("backup --follow {location} {flags}")));
+    let mut paused = follow("");
+    let first = paused.await_line("started");
+    paused.signal("STOP");
+    // Full backups are throttled to one a second, so these take longer than a writer may be behind.
+    let mut other = follow("--full-every 1s");
+    for _ in 0..13 {
+        other.await_line("started");
+    }
+    other.stop();
+
+    let end = format!(".{:012}-", put(&cluster, "newest").await);
+    paused.signal("CONT");
+    assert_eq!(paused.await_line("later chains"), first);
+    assert_ne!(paused.await_line("resumed"), first);
+    paused.stop();
+    let stem = first.trim_start_matches("s3://b/");
+    assert!(!store.lock().unwrap().objects.keys().any(|name| name.starts_with(stem) && name.contains(&end)));
+    assert_eq!(keys(&site.restore(&location).await).await, ["newest"]);
+}
