@@ -81,14 +81,21 @@ fn needs_leader(etcd: &Etcd, method: &Method, message: Bytes) -> bool {
     }
 }
 
-/// Whether this member can accept or reject a login without the leader's list of users.
+/// Whether this member can accept or reject a login without the leader's lists of users and clients. A user or a client
+/// that it does not know may have been added since it was cut off.
 fn can_verify(etcd: &Etcd, login: &AuthenticateRequest) -> bool {
+    let access = &etcd.api.access;
     let token = login.password.as_bytes();
-    let knows_user = etcd.api.service.as_ref().is_some_and(|service| {
+    if login.name == ROOT && access.is_node_token(token) {
+        return true;
+    }
+    if looks_like_client_token(token) {
+        return access.client_with_token(token).is_some();
+    }
+    etcd.api.service.as_ref().is_some_and(|service| {
         let reader = service.replica.reader();
         reader.auth_mark().is_enabled && reader.auth().user(&login.name).is_ok_and(|user| user.is_some())
-    });
-    knows_user || looks_like_client_token(token) || login.name == ROOT && etcd.api.access.is_node_token(token)
+    })
 }
 
 /// Runs a stream that requires a leader (`hasleader`). The stream is refused or ended as soon as this member is cut off,

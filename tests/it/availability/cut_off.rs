@@ -133,6 +133,8 @@ async fn check_answers(mut cluster: Cluster, member: usize) {
     assert_eq!(call(addr, LOCK, LockRequest { name: "lock".into(), lease: 0 }).await, ELSEWHERE);
     assert_eq!(call(addr, "v3electionpb.Election/Campaign", campaign).await, ELSEWHERE);
     assert_eq!(call(addr, LOGIN, login("root")).await, ELSEWHERE);
+    let new_client = AuthenticateRequest { password: "aspentokennew".to_owned(), ..login("app") };
+    assert_eq!(call(addr, LOGIN, new_client).await, ELSEWHERE, "the majority may know this token");
     assert_eq!(list(true).await, ELSEWHERE);
 
     println!("phase: calls that need no leader are served");
