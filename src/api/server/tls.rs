@@ -20,7 +20,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ResolvesServerCert, WebPkiClientVerifier};
 use rustls::{CertificateError, ServerConfig};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -289,6 +289,10 @@ async fn shake_hands(
     acceptor: TlsAcceptor,
     stream: TcpStream,
 ) -> io::Result<(TlsStream<TcpStream>, Option<ClientCertificate>)> {
+    // The client may have given up in the queue. Work for such clients would make those behind them give up too.
+    if has_hung_up(&stream).await? {
+        return Err(io::ErrorKind::ConnectionAborted.into());
+    }
     let stream = match acceptor.accept(stream).into_fallible().await {
         Ok(stream) => stream,
         Err((error, mut stream)) => {
@@ -298,6 +302,11 @@ async fn shake_hands(
     };
     let certificate = stream.get_ref().1.peer_certificates().and_then(ClientCertificate::of);
     Ok((stream, certificate))
+}
+
+/// Returns whether the client has closed `stream`. It does not wait if the stream has unread bytes.
+async fn has_hung_up(stream: &TcpStream) -> io::Result<bool> {
+    Ok(stream.ready(Interest::READABLE).await?.is_read_closed())
 }
 
 /// If `error` wraps an error from Aspen's certificate verifier, returns that inner error. rustls would print it in `Debug`
@@ -374,5 +383,39 @@ impl ClientCertificate {
     fn of(chain: &[CertificateDer<'static>]) -> Option<Self> {
         let name = Summary::of(chain.first()?).map(|own| own.user);
         Some(Self { name: name.unwrap_or_default(), chain: chain.to_vec() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls::server::ResolvesServerCertUsingSni;
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn hello_of_a_client_that_left_the_queue_is_not_read() {
+        let config = ServerConfig::builder_with_provider(provider())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_cert_resolver(Arc::new(ResolvesServerCertUsingSni::new()));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (mut stream, _) = listener.accept().await.unwrap();
+        // rustls would refuse this empty ClientHello as invalid data.
+        client.write_all(&[HANDSHAKE, 3, 1, 0, 4, 1, 0, 0, 0]).await.unwrap();
+        await_handshake(&mut stream).await.unwrap();
+        assert!(!has_hung_up(&stream).await.unwrap());
+
+        drop(client);
+        let noticed = async {
+            while !has_hung_up(&stream).await.unwrap() {
+                tokio::task::yield_now().await;
+            }
+        };
+        timeout(Duration::from_secs(60), noticed).await.expect("the close is seen behind the unread bytes");
+        let error = shake_hands(Arc::new(config).into(), stream).await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::ConnectionAborted);
     }
 }
