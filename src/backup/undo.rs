@@ -11,6 +11,7 @@
 //! - An undo skips each key that a later revision has changed again. Optionally, it fails instead. If the undo fits into one
 //!   transaction, such a failure writes nothing at all.
 //! - Unless the user asks for it, an undo writes no key that has a lease or would get one. Such a key may be a lock.
+//!   A restore likewise writes no key that has a lease.
 //! - A key that had a lease is restored only with that same lease. An expired or revoked lease is granted again only if the user
 //!   asks for that.
 

@@ -19,7 +19,7 @@ pub enum Action {
     KeepChanged,
     /// The key is left alone although the source lacks it, because only `--replace` would delete it.
     KeepNew,
-    /// An undo leaves the key alone, because it has a lease or would get one. It may be a lock or a registration.
+    /// The key is left alone, because it has a lease, or an undo would give it one. It may be a lock or a registration.
     KeepLeased,
     LeaseEnded,
     /// The key is left alone, because a client wrote it during the restore. An import also uses this for a key that has a lease
@@ -76,7 +76,8 @@ pub struct Rules {
     pub overwrites: bool,
     /// Whether an undo fails if a later revision has written one of its keys again. If false, the undo skips such keys.
     pub refuses_changed: bool,
-    /// Whether keys that have a lease, or would get one, are left alone. An undo sets this by default.
+    /// Whether keys that have a lease are left alone. An undo then also spares the keys that would get one, unless
+    /// `lease_ttl_s` asks for those.
     pub spares_leased: bool,
     /// If set, leases that have expired or were revoked are granted again with this time to live, so that their keys can be restored.
     pub lease_ttl_s: Option<u64>,
@@ -130,11 +131,17 @@ impl Rules {
     /// A live lease does not prove that its client still wants the key, because a client can release a lock and keep
     /// the lease. A spared key never counts as changed, or each busy lock would make the whole undo fail.
     pub(super) fn respect_leases(self, action: Action, old: i64, now: i64, has_ended: bool) -> Action {
-        let is_spared = self.spares_leased && (old != 0 || now != 0);
         let needs_grant = action.writes() && has_ended;
+        let may_be_lock = if self.is_undo() {
+            // With `lease_ttl_s`, a live lease may be one that an interrupted run of this undo has granted.
+            let is_requested = self.lease_ttl_s.is_some() && action.writes();
+            now != 0 || (old != 0 && !needs_grant && !is_requested)
+        } else {
+            now != 0 && self.replaces
+        };
         match action {
             Action::Unchanged => action,
-            _ if is_spared && (now != 0 || !needs_grant) => Action::KeepLeased,
+            _ if self.spares_leased && may_be_lock => Action::KeepLeased,
             // If the key has another lease now, no client would renew the old one.
             _ if needs_grant && (self.lease_ttl_s.is_none() || now != 0) => Action::LeaseEnded,
             _ => action,
@@ -223,11 +230,12 @@ mod tests {
             let [old, now] = [before, now].map(|row| row.unwrap_or_default().lease);
             let has_ended = old != 0 && random.random_bool(0.5);
             let grants = random.random_bool(0.5);
-            let rules = Rules { spares_leased: true, lease_ttl_s: grants.then_some(60), ..Rules::default() };
+            let basis = Basis::Undo(Revisions { first: Revision(2), last: Revision(2) });
+            let rules = Rules { spares_leased: true, lease_ttl_s: grants.then_some(60), ..Rules::of(basis) };
             let action = rules.respect_leases(plain, old, now, has_ended);
             if plain == Action::Unchanged || (old, now) == (0, 0) {
                 assert_eq!(action, plain);
-            } else if now != 0 || !has_ended {
+            } else if now != 0 || !(has_ended || grants) {
                 assert_eq!(action, Action::KeepLeased);
             } else {
                 assert_eq!(action.writes(), plain.writes() && grants);

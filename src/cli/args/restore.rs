@@ -19,7 +19,7 @@ use super::moment::Moment;
 // all of them. `requires` alone is not enough: clap ignores it if the required flag conflicts with a flag that was given. A full
 // restore would then run by mistake.
 #[command(group = ArgGroup::new("some_keys").multiple(true).requires("selection")
-    .args(["prefix", "key", "pattern", "deleted", "until", "until_rev", "grant_leases"])
+    .args(["prefix", "key", "pattern", "deleted", "until", "until_rev", "grant_leases", "include_leased"])
     .conflicts_with_all(["users", "bump_revision", "abort"]))]
 #[command(group = ArgGroup::new("to_file").multiple(true).requires("output")
     .args(["output", "force", "recipient", "recipients_file"])
@@ -50,6 +50,9 @@ pub struct RestoreArgs {
     /// Also restore the selected keys whose leases have ended, and grant those leases again with this time to live
     #[arg(long, value_name = "TIME", value_parser = super::duration::lease_ttl_s)]
     pub grant_leases: Option<u64>,
+    /// With --replace, also change the selected keys that have a lease. This can take a lock from its holder
+    #[arg(long, requires = "replace")]
+    pub include_leased: bool,
     /// Overwrite and delete existing keys; without this flag, the cluster must be empty, or --prefix only adds missing keys
     #[arg(long)]
     pub replace: bool,

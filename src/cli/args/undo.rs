@@ -36,7 +36,7 @@ pub struct UndoArgs {
     /// Also undo the keys that have or had a live lease. This can take a lock from its holder, or bring back a released one
     #[arg(long)]
     pub include_leased: bool,
-    /// Also bring back the keys whose leases have ended, and grant those leases again with this time to live
+    /// Also bring back the keys that had a lease, even released locks, and grant ended leases again with this time to live
     #[arg(long, value_name = "TIME", value_parser = super::duration::lease_ttl_s)]
     pub grant_leases: Option<u64>,
     /// List the keys that would change, without changing them

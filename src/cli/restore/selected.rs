@@ -39,6 +39,7 @@ pub(super) async fn run(
     };
     let mut rules = Rules {
         replaces: args.replace,
+        spares_leased: !args.include_leased,
         lease_ttl_s: args.grant_leases,
         is_dry_run: args.dry_run,
         shows_values: args.diff,

@@ -69,3 +69,33 @@ async fn revoked_lease_is_granted_again_on_request() {
     assert_eq!(store.json(&restore)["granted_leases"], 1);
     assert_eq!(store.json("get app/ended")["lease"], 1);
 }
+
+#[tokio::test]
+async fn replace_leaves_held_locks_alone_unless_they_are_included() {
+    let store = Store::start(&[]).await;
+    store.put("app/db=right");
+    store.put_leased("app/leader", 1);
+    let restore = format!("restore --prefix app/ --replace --rev {}", store.revision());
+    store.put("app/db=wrong");
+    store.put_leased("app/leader", 2);
+    store.put_leased("app/lock", 3);
+    store.expect(&format!("{restore} --dry-run"), 0, &["keep leased   app/leader\nkeep leased   app/lock\n"]);
+    store.expect(&restore, 0, &["1 overwritten", "2 left alone", "see --include-leased"]);
+    assert_eq!(store.content(), ["app/db=right", "app/leader=leased", "app/lock=leased"]);
+    assert_eq!(store.json("get app/leader")["lease"], 2);
+    store.expect(&format!("{restore} --include-leased"), 0, &["1 overwritten", "1 deleted"]);
+    assert_eq!(store.json("get app/leader")["lease"], 1);
+}
+
+#[tokio::test]
+async fn undo_that_stopped_after_granting_a_lease_can_be_repeated() {
+    let store = Store::start(&[]).await;
+    store.put_leased("a", 1);
+    store.json("put b leased --lease 1");
+    store.json("lease revoke 1");
+    let undo = format!("undo {} --grant-leases 10m", store.revision());
+    // This leaves the state of an undo that was interrupted between its two keys.
+    store.expect(&format!("{undo} --key a"), 0, &["1 created"]);
+    store.expect(&undo, 0, &["1 created", "1 already equal"]);
+    assert_eq!(store.json("get b")["lease"], 1);
+}
