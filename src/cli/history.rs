@@ -34,14 +34,18 @@ pub(super) async fn run(
     let is_one_key = range.is_key();
     let stored = Stored::offline(terminal, &args.offline);
     let mut listing = Listing::new(terminal, &args);
-    match stored {
+    let listed = match stored {
         Some(stored) if is_chain(stored.path) => {
-            Box::pin(of_chain(&mut listing, &stored, range.into())).await?
+            Box::pin(of_chain(&mut listing, &stored, range.into())).await
         }
-        Some(stored) => Box::pin(of_backup(&mut listing, &stored, range.into())).await?,
-        None => Box::pin(of_cluster(&mut listing, client, &range)).await.map_err(explain)?,
+        Some(stored) => Box::pin(of_backup(&mut listing, &stored, range.into())).await,
+        None => Box::pin(of_cluster(&mut listing, client, &range)).await.map_err(explain),
+    };
+    // A closed pipe ends the command with success, so the reader must still learn what the listing lacks.
+    if listed.as_ref().err().is_none_or(CliError::is_closed_pipe) {
+        listing.conclude();
     }
-    listing.conclude();
+    listed?;
     let (has_any, has_leases) = (listing.count > 0, listing.has_leases);
     if has_any && !terminal.is_json() && args.offline.backup.as_deref().is_none_or(is_chain) {
         // A prefix may also hold locks, so only the undo of a single key is suggested with the flag.

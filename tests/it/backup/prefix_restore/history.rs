@@ -74,3 +74,16 @@ async fn notes_name_the_flags_for_long_values_and_leases() {
     store.expect("history --limit 9", 0, &["undo REVISION\n"]);
     assert!(!store.expect("history --key a b", 2, &[]).contains("--cert-key"));
 }
+
+#[tokio::test]
+async fn closed_pipe_hides_no_compaction() {
+    let store = Store::start(&[]).await;
+    // The listing is larger than a pipe's buffer.
+    store.fill(3_000);
+    store.json("compact 3");
+    let mut child = store.spawn(store.node().http(), "--json history --prefix app/");
+    drop(child.stdout.take());
+    let output = child.wait_with_output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("are compacted"), "{output:?}");
+}
