@@ -124,9 +124,10 @@ impl ApiError {
             Self::Peer(PeerError::UnsupportedByBackend { .. }) => StatusCode::NOT_IMPLEMENTED,
             Self::Peer(PeerError::NotSaved { .. }) | Self::Panicked => StatusCode::INTERNAL_SERVER_ERROR,
             Self::Form(FormError::Limit { error, .. }) => kv_status(error),
-            Self::Form(FormError::NotUtf8 { .. }) | Self::BinaryChange { .. } => StatusCode::NOT_ACCEPTABLE,
+            Self::Form(FormError::NotUtf8 { .. }) => StatusCode::NOT_ACCEPTABLE,
             Self::Form(_)
             | Self::NoChange
+            | Self::BinaryChange { .. }
             | Self::CatalogLost { .. }
             | Self::OutOfBounds { .. }
             | Self::BadNodeId(_)
@@ -196,8 +197,9 @@ impl ApiError {
                 "times_ahead",
                 "use a revision that `aspen history` lists instead of a time, and check the members' clocks",
             ),
+            // Released nodes end such a watch with this code, so it must stay stable.
             Self::BinaryChange { .. } => (
-                "not_utf8",
+                "bad_request",
                 "watch again from that revision with encoding=base64, and send the key or prefix in base64 too",
             ),
             Self::CatalogLost { .. } => {
@@ -294,7 +296,9 @@ impl ApiError {
                 ]
             }
             Self::RevokedButAdmitted { .. } => vec![("applied", true.into())],
-            Self::BinaryChange { revision } => vec![("revision", (*revision).into())],
+            Self::BinaryChange { revision } => {
+                vec![("reason", self.to_string().into()), ("revision", (*revision).into())]
+            }
             Self::CatalogLost { .. } => vec![("reason", self.to_string().into())],
             Self::Agent(error) => agent_details(error),
             Self::Form(FormError::Limit { error, .. }) => return ErrorBody::from(error).details,

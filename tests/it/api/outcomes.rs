@@ -37,7 +37,7 @@ async fn watch_names_its_charset_and_asks_for_base64_at_a_binary_value() {
     node.post("/write", &json!({"encoding": "base64", "put": {"key": "YQ==", "value": "/wA="}})).ok();
     let watch = node.get("/watch?key=a&from=1");
     assert!(watch.head.contains("text/event-stream; charset=utf-8"), "{watch:?}");
-    for part in ["Köln", r#""code":"not_utf8""#, "encoding=base64", r#""details":{"revision":3}"#] {
+    for part in ["Köln", r#""code":"bad_request""#, "encoding=base64", r#""reason":"#, r#""revision":3}"#] {
         assert!(watch.body.contains(part), "{part}: {watch:?}");
     }
 }
