@@ -148,6 +148,12 @@ impl ClientError {
         self.outcome_unknown().is_some()
     }
 
+    /// Whether the node has said that the request took effect despite this error. [`Self::is_outcome_unknown`] is then
+    /// true as well, so that no caller takes the error for a refusal.
+    pub fn is_applied(&self) -> bool {
+        matches!(self, Self::Refused { error, .. } if says_applied(error))
+    }
+
     /// If the request's outcome is unknown, returns the kind of change that it may have made, or may still make. Otherwise
     /// returns `None`.
     pub fn outcome_unknown(&self) -> Option<Effect> {
@@ -181,7 +187,7 @@ impl ClientError {
 
     /// Advice on what to do about the error.
     pub fn action(&self) -> &str {
-        match self.outcome_unknown() {
+        match self.outcome_unknown().filter(|_| !self.is_applied()) {
             Some(_) if matches!(self, Self::OtherCluster { .. }) => {
                 return "check in both clusters whether the request took effect, and use addresses of only one cluster";
             }
@@ -300,9 +306,13 @@ fn unknown(outcome_unknown: Option<Effect>) -> &'static str {
     if outcome_unknown.is_some() { "; the request may or may not have taken effect" } else { "" }
 }
 
-/// Returns the note that the outcome is unknown, unless the node's message already says so.
+fn says_applied(error: &ErrorBody) -> bool {
+    error.details.get("applied").and_then(serde_json::Value::as_bool) == Some(true)
+}
+
+/// Returns the note that the outcome is unknown, unless the node's message already states the outcome.
 fn unknown_unless_stated(error: &ErrorBody, outcome_unknown: Option<Effect>) -> &'static str {
-    if UNKNOWN_OUTCOME_CODES.contains(&error.code.as_str()) {
+    if says_applied(error) || UNKNOWN_OUTCOME_CODES.contains(&error.code.as_str()) {
         ""
     } else if outcome_unknown.is_some() && !crate::codes::is_unavailable(&error.code) {
         "; that is the answer to the last attempt, and an earlier one may or may not have taken effect"

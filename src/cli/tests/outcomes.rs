@@ -34,3 +34,15 @@ async fn revocation_whose_reply_is_lost_says_that_the_lease_is_gone() {
         run.stderr
     );
 }
+
+#[tokio::test]
+async fn error_after_an_applied_write_is_no_refusal() {
+    let answer = |_: &str, _: &Json| {
+        let (status, mut body) = refused(406, "not_utf8");
+        body["error"]["details"] = json!({"applied": true});
+        (status, body)
+    };
+    let run = run_on(answer, &["del", "a"], b"").await;
+    assert_eq!(run.exit, Exit::OutcomeUnknown);
+    assert!(!run.stderr.contains("may or may not"), "{}", run.stderr);
+}

@@ -74,7 +74,7 @@ impl Progress {
     /// Records a failed attempt, and returns the leader's address if the response named one.
     fn note(&mut self, address: &Address, again: Again) -> Option<Address> {
         self.outlook = self.outlook.max(again.outlook());
-        self.unsure |= again.unsure;
+        self.unsure |= again.unsure || again.error.as_ref().is_some_and(ClientError::is_applied);
         self.has_member_answered |= again.is_from_member();
         self.last_reason = again.reason;
         // Store errors from nodes separately from failures to get any answer. A node's error is more useful, so a later timeout
@@ -180,6 +180,7 @@ impl Http {
                 if is_write && outcome.is_ok() {
                     self.writes.send_modify(|writes| writes.acknowledged += 1);
                 }
+                progress.unsure |= outcome.as_ref().is_err_and(ClientError::is_applied);
                 return outcome.map_err(|error| error.with_outcome(progress.outcome_unknown(call)));
             }
             let pause = pauses.next().expect("the pauses have no end");
