@@ -3,6 +3,7 @@
 use std::fmt::Display;
 use std::sync::Arc;
 
+use aspen_client::printable;
 use aspen_model::KvError;
 use aspen_model::auth_change::Change;
 use aspen_model::json::ClientForm;
@@ -28,7 +29,7 @@ impl Shared {
         let mut user = match (&caller.who, caller.credentials().connection.caller.user.get()) {
             (Who::Operator, _) => "node token".to_owned(),
             (Who::Client(client), _) => format!("client {}", client.name),
-            (Who::User(user), _) => format!("user {}", user.name.escape_ascii()),
+            (Who::User(user), _) => format!("user {}", printable::bytes(&user.name)),
             (Who::Anyone | Who::Nobody(_), Some(uid)) => format!("uid {uid}"),
             (Who::Anyone | Who::Nobody(_), None) => "a revoked sender".to_owned(),
         };
@@ -74,10 +75,6 @@ impl Audit {
 
 /// The action and the detail that the audit log records for a change of users, roles or clients. They contain no secret.
 pub(crate) fn describe(change: &Change) -> (&'static str, String) {
-    let keys = |key: &[u8], end: &[u8]| match end {
-        [] => format!("key {}", key.escape_ascii()),
-        _ => format!("from {} to {}", key.escape_ascii(), end.escape_ascii()),
-    };
     match change {
         Change::Enable(_) => ("auth enable", String::new()),
         Change::Disable(_) => ("auth disable", String::new()),
@@ -110,5 +107,24 @@ pub(crate) fn describe(change: &Change) -> (&'static str, String) {
         }
         Change::RevokeClient(revoke) => ("client revoke", revoke.name.clone()),
         Change::RedeemClientTicket(_) => unreachable!("only the transport redeems tickets"),
+    }
+}
+
+/// Describes the key or the range of a permission.
+fn keys(key: &[u8], end: &[u8]) -> String {
+    match end {
+        [] => format!("key {}", printable::bytes(key)),
+        _ => format!("from {} to {}", printable::bytes(key), printable::bytes(end)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_keep_their_letters_and_stay_on_one_line() {
+        assert_eq!(keys("Köln\n".as_bytes(), b""), r"key Köln\n");
+        assert_eq!(keys("東京".as_bytes(), b"\xff"), r"from 東京 to \xff");
     }
 }

@@ -171,7 +171,7 @@ impl Observer {
     }
 
     fn compacted(&self) -> Refusal {
-        let name = self.name.escape_ascii();
+        let name = aspen_client::printable::bytes(&self.name);
         Status::unavailable(format!("the history of election {name} was compacted: observe it again")).into()
     }
 
