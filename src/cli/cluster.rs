@@ -29,7 +29,7 @@ pub(super) async fn status(
     if terminal.is_json() {
         terminal.json(&details)?;
     } else {
-        let detail = reach.complete(&status.detail);
+        let detail = reach.complete_report(&status.detail);
         let lost = LostMembers::of(overview);
         // If there is no leader and some members are unreachable, the warning about those members already explains why there is
         // no leader. In that case, print only the status text's first clause at the top, and move the rest below the table.

@@ -47,7 +47,7 @@ fn print(
         };
         terminal.line("")?;
         terminal.line(&printable::message(&format!("{severity}: {message}")))?;
-        terminal.line(&printable::message(&format!("  {}", reach.complete(action))))?;
+        terminal.line(&printable::message(&format!("  {}", reach.complete_report(action))))?;
     }
     let mut table = |header: &[&str], rows: Vec<Vec<String>>| {
         if rows.is_empty() {

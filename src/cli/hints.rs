@@ -25,6 +25,9 @@ const FOR_ELSEWHERE: [&str; 7] = [
     "ticket new",
 ];
 
+/// Commands that show one node's view. A node's report suggests them to get the view of another node.
+const VIEWS: [&str; 3] = ["doctor", "member list", "status"];
+
 /// A command's argument list. `Display` prints it with shell quoting.
 #[derive(Clone, Default)]
 pub(super) struct Words(Vec<OsString>);
@@ -110,12 +113,22 @@ impl Reach {
 
     /// Adds the user's connection flags, such as `--addr`, to the `aspen` commands that `message` suggests in backticks.
     pub(super) fn complete(&self, message: &str) -> String {
-        let parts: Vec<&str> = message.split('`').collect();
-        let parts = parts.iter().enumerate().map(|(number, part)| match part.strip_prefix("aspen ") {
-            Some(command) if number % 2 == 1 && is_for_same_cluster(command, parts.get(number + 1)) => {
+        self.complete_except(message, &[])
+    }
+
+    /// Like [`Self::complete`], for a node's status or finding. The commands in `VIEWS` are left as they are.
+    pub(super) fn complete_report(&self, report: &str) -> String {
+        self.complete_except(report, &VIEWS)
+    }
+
+    fn complete_except(&self, message: &str, skipped: &[&str]) -> String {
+        let parts = message.split('`').enumerate().map(|(number, part)| match part.strip_prefix("aspen ") {
+            Some(command)
+                if number % 2 == 1 && !skipped.contains(&command) && is_for_same_cluster(command) =>
+            {
                 self.complete_command(command).into()
             }
-            _ => Cow::from(*part),
+            _ => Cow::from(part),
         });
         parts.collect::<Vec<_>>().join("`")
     }
@@ -156,10 +169,8 @@ impl Reach {
 ///
 /// - `command` does not parse, for example because it is only a command's name without its required arguments.
 /// - It is `aspen ticket`, which is run on the new node, or is listed in `FOR_ELSEWHERE`.
-/// - `following`, the text after the command, says on which node to run it, and the command is not `init`.
-fn is_for_same_cluster(command: &str, following: Option<&&str>) -> bool {
-    let names_a_node = command != "init" && following.is_some_and(|text| text.starts_with(" on "));
-    if names_a_node || command == "ticket" || FOR_ELSEWHERE.iter().any(|start| command.starts_with(start)) {
+fn is_for_same_cluster(command: &str) -> bool {
+    if command == "ticket" || FOR_ELSEWHERE.iter().any(|start| command.starts_with(start)) {
         return false;
     }
     // An invalid value is accepted here, because a suggested command may contain a placeholder such as `ID`.
@@ -198,8 +209,14 @@ mod tests {
         ] {
             assert_eq!(reach.complete(advice), completed);
         }
-        let unchanged = "`aspen ticket new` there, `aspen doctor` on node 2, aspen status, `aspen backup`, `aspen txn --help`";
+        let unchanged = "`aspen ticket new` there, aspen status, `aspen backup`, `aspen txn --help`";
         assert_eq!(reach.complete(unchanged), unchanged);
+        let views = "`aspen doctor` on node 2, or there `aspen status`";
+        assert_eq!(reach.complete_report(views), views);
+        assert_eq!(
+            reach.complete_report("`aspen compact 7` on time"),
+            format!("`aspen {flags} compact 7` on time")
+        );
     }
 
     #[test]
