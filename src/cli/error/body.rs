@@ -41,6 +41,9 @@ impl CliError {
                 }
                 return body;
             }
+            Self::Client(failure @ ClientError::Refused { error, .. }) if failure.is_applied() => {
+                return ErrorBody::clone(error);
+            }
             Self::Client(error) if is_refused_locally(error) => (
                 error.code(),
                 "check the address, and run `systemctl status aspen` to see whether the node on this machine is running or still waits for its cluster",

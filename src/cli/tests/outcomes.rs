@@ -42,7 +42,8 @@ async fn error_after_an_applied_write_is_no_refusal() {
         body["error"]["details"] = json!({"applied": true});
         (status, body)
     };
-    let run = run_on(answer, &["del", "a"], b"").await;
+    let run = run_on(answer, &["--json", "del", "a"], b"").await;
+    assert!(run.stderr.contains(r#""applied":true"#), "{}", run.stderr);
     assert_eq!(run.exit, Exit::OutcomeUnknown);
     assert!(!run.stderr.contains("may or may not"), "{}", run.stderr);
 }
