@@ -499,8 +499,10 @@ impl Participation {
     }
 
     fn act_on_comparison(&mut self, own: &Own, key: PublicKey, leader: NodeId, outcome: Outcome) {
+        // This node may have been excluded while it waited for the leader's reply. Its log then proves nothing.
+        let may_accuse = self.stage != Stage::Diverged && self.may_learn(own, &self.proofs.known);
         match (outcome, self.process_of(&key)) {
-            (Outcome::LeaderRolledBack, Some(Process { starts, boot, .. })) => {
+            (Outcome::LeaderRolledBack, Some(Process { starts, boot, .. })) if may_accuse => {
                 self.add_proof(Proof {
                     node_id: leader,
                     starts,

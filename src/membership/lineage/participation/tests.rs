@@ -453,6 +453,18 @@ fn a_witness_that_cannot_read_its_log_bars_a_node_unless_that_serves() {
 }
 
 #[test]
+fn a_node_that_is_excluded_during_a_comparison_does_not_accuse_the_leader() {
+    let diverged = Event::Compared(key(3), NodeId(3), Outcome::Diverged);
+    for (meanwhile, accuses) in [(Event::Tick, true), (Event::Copy, false), (diverged, false)] {
+        let mut node = Node::new();
+        assert_eq!(node.meets(&introduction(2, 10)), Verdict::Accept);
+        node.after(SECOND, meanwhile);
+        node.after(SECOND, Event::Compared(key(2), NodeId(2), Outcome::LeaderRolledBack));
+        assert_eq!(node.machine.proofs().known.iter().any(|proof| proof.node_id == NodeId(2)), accuses);
+    }
+}
+
+#[test]
 fn a_divergence_ends_with_the_next_start_unless_a_proof_binds_the_node() {
     for (proofs, stage) in [(BTreeSet::new(), Stage::Asking), ([against_itself()].into(), Stage::Barred)] {
         let mut node = Node::new();
