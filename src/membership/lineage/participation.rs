@@ -406,6 +406,10 @@ impl Participation {
     }
 
     fn check_stage(&self, own: &Own) {
+        #[cfg(madsim)]
+        if planted::skips_assertions() {
+            return;
+        }
         if matches!(self.stage, Stage::Member | Stage::Deferring) {
             debug_assert!(self.proofs.exclusion.is_none(), "an excluded node never votes");
             debug_assert!(

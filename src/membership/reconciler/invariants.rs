@@ -8,6 +8,10 @@ use super::view::{Contact, Seen, View};
 
 /// Checks a step that `next_step` has chosen for `view`.
 pub(super) fn check_step(view: &View, step: &Step) {
+    #[cfg(madsim)]
+    if aspen_store::testing::planted::skips_assertions() {
+        return;
+    }
     match step {
         Step::FinishJoint | Step::TransferLeadership => {}
         Step::Promote(new) => {

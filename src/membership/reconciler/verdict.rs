@@ -299,6 +299,10 @@ pub(super) fn obstacle(view: &View, old: &Seen, forbids_healing: bool) -> Option
 
 /// Asserts this module's invariants on a verdict. It assumes nothing about the inputs, which come from peers.
 fn check_verdict(view: &View, application: &Application, dossier: &Dossier, verdict: &Verdict) {
+    #[cfg(madsim)]
+    if planted::skips_assertions() {
+        return;
+    }
     match verdict {
         Verdict::Admit { .. } | Verdict::Answer(Decision::Admitted { .. }) => {
             check_admission(view, application, dossier)

@@ -4,6 +4,7 @@
 //! but whether it shall be wrong.
 
 use std::cell::Cell;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use aspen_model::Event;
 
@@ -269,6 +270,18 @@ pub fn plant(bug: Option<Bug>) -> Option<Bug> {
 /// Whether a bug is planted here.
 pub fn has(bug: Bug) -> bool {
     PLANTED.get() == Some(bug)
+}
+
+static SKIPS_ASSERTIONS: AtomicBool = AtomicBool::new(false);
+
+/// Sets whether the runs that have a planted bug skip the assertions that would stop it. This applies to all threads.
+pub fn skip_assertions(skips: bool) {
+    SKIPS_ASSERTIONS.store(skips, Ordering::Relaxed);
+}
+
+/// Whether assertions must let this run's planted bug pass, so that it reaches the simulation's own invariants.
+pub fn skips_assertions() -> bool {
+    PLANTED.get().is_some() && SKIPS_ASSERTIONS.load(Ordering::Relaxed)
 }
 
 /// The items, or none of them if the bug is planted.

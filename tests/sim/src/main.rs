@@ -188,7 +188,7 @@ fn replay(arguments: &Arguments, scenario: &'static Scenario, seed: u64) -> anyh
 fn hunt(bugs: &[Bug], from: u64, jobs: usize) -> bool {
     let all = planted::hunt(bugs, from, jobs, |bug| println!("looking for: {}", bug.name()));
     println!("{}", planted::table(from, &all));
-    let stopped: Vec<_> = all.iter().filter(|caught| caught.stopped_at_assertion()).collect();
+    let stopped: Vec<_> = all.iter().filter(|caught| caught.stops_at_assertion).collect();
     println!("{} of {} injected bugs stopped at an assertion", stopped.len(), all.len());
     for caught in stopped {
         println!("  {}", caught.bug.name());

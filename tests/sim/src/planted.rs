@@ -2,13 +2,13 @@
 
 use std::sync::Mutex;
 
-use aspen_store::testing::planted::Bug;
+use aspen_store::testing::planted::{Bug, skip_assertions};
 use comfy_table::Table;
 use comfy_table::presets::UTF8_FULL_CONDENSED;
 
 use crate::invariants::{committed_entries, follower_commits, leases, watches};
 use crate::many::{self, Plan};
-use crate::runner::ASSERTION;
+use crate::runner::{self, ASSERTION};
 use crate::scenario::Scenario;
 use crate::scenarios::healing::{rollbacks, rule_and_seed_for};
 use crate::world::lock;
@@ -36,7 +36,7 @@ fn scenario_for(bug: Bug) -> &'static str {
     }
 }
 
-/// The invariant that must find a bug unless an assertion stops the run first; none if any invariant may.
+/// The invariant that must find a bug; none if any invariant may.
 fn invariant_for(bug: Bug) -> Option<&'static str> {
     Some(match bug {
         // This bug can also keep a cluster from forming, which says nothing about the checks of reads.
@@ -75,16 +75,12 @@ pub struct Caught {
     pub scenario: &'static str,
     /// Seeds until it was found, with the invariant; absent if it was not.
     pub found: Option<(u64, String, String)>,
+    /// Whether that seed stops at one of Aspen's own assertions, if they are not skipped.
+    pub stops_at_assertion: bool,
 }
 
-impl Caught {
-    /// Whether one of Aspen's own assertions found the bug.
-    pub fn stopped_at_assertion(&self) -> bool {
-        self.found.as_ref().is_some_and(|(_, invariant, _)| invariant == ASSERTION)
-    }
-}
-
-/// Looks for each of these bugs.
+/// Looks for each of these bugs. The search skips the assertions that would stop a bug, because it tests the
+/// simulation's invariants. The seed that it finds then runs again with those assertions.
 pub fn hunt(bugs: &[Bug], from: u64, jobs: usize, begins: impl Fn(Bug)) -> Vec<Caught> {
     let caught = |bug: Bug| {
         begins(bug);
@@ -92,6 +88,7 @@ pub fn hunt(bugs: &[Bug], from: u64, jobs: usize, begins: impl Fn(Bug)) -> Vec<C
         let from = first_seed(bug, from);
         let end = from + SEEDS_MAX;
         let (mut next, mut found) = (from, None);
+        skip_assertions(true);
         while next < end && found.is_none() {
             // A bug of one schedule is looked for only in the seeds of that schedule.
             let has_schedule = rollbacks::rule_and_seed_for(bug).is_some();
@@ -100,16 +97,23 @@ pub fn hunt(bugs: &[Bug], from: u64, jobs: usize, begins: impl Fn(Bug)) -> Vec<C
             let first = first_failure(scenario, plan, Some(bug));
             next = first.as_ref().map_or(next + seeds - 1, |(seed, ..)| *seed) + step;
             let Some(first) = first else { continue };
-            if first.1 != ASSERTION && invariant_for(bug).is_some_and(|invariant| invariant != first.1) {
+            if invariant_for(bug).is_some_and(|invariant| invariant != first.1) {
                 continue;
             }
             // A seed that fails without the bug as well says nothing about it.
             let without = Plan { from: first.0, seeds: 1, ..plan };
             found = first_failure(scenario, without, None).is_none().then_some(first);
         }
-        Caught { bug, scenario: scenario.name, found }
+        skip_assertions(false);
+        let stops_at_assertion = found.as_ref().is_some_and(|(seed, ..)| is_stopped(scenario, *seed, bug));
+        Caught { bug, scenario: scenario.name, found, stops_at_assertion }
     };
     bugs.iter().copied().map(caught).collect()
+}
+
+/// Whether a run with this bug stops at an assertion.
+fn is_stopped(scenario: &'static Scenario, seed: u64, bug: Bug) -> bool {
+    runner::run(scenario, seed, Some(bug)).violation.is_some_and(|violation| violation.invariant == ASSERTION)
 }
 
 /// The lowest seed that fails, with the invariant and what was seen.
