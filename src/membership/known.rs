@@ -167,6 +167,11 @@ impl KnownNodes {
         let mut dismissed = self.undeclare(before.difference(&after).copied().collect());
         self.remember_members(&Vec::from_iter(after));
         dismissed.keys.extend(self.replace_lost(Members::default()));
+        debug_assert!(
+            before.iter().all(|key| self.is_member(key) || self.admitted(key).is_none()),
+            "a removed member is no longer admitted"
+        );
+        debug_assert!(self.past_members.len() <= PEERS_MAX_COUNT, "past members are forgotten");
         // Declared peers that contradict the membership are dropped only if the membership includes this node. A new node first
         // replays older memberships, which must not override its more recent declarations.
         if is_member {
@@ -221,6 +226,7 @@ impl KnownNodes {
         }
         members.nodes.remove(&self.own.0);
         let before = self.keys_of_members();
+        debug_assert!(members.log_id > self.members.log_id, "only a newer membership is adopted");
         self.vouched = members;
         let mut lapsed = &before - &self.keys_of_members();
         self.lapsed.append(&mut lapsed);

@@ -66,6 +66,10 @@ impl Collection {
             }
         }
         self.kept = newest(std::mem::take(&mut self.kept));
+        debug_assert!(
+            encode(&self.kept).len() as u64 <= VOUCHERS_MAX_BYTES,
+            "the kept vouchers fit their limit"
+        );
     }
 
     /// The signed memberships to store, and to show to a member that rejects this node.
@@ -167,6 +171,7 @@ pub fn accept(
         if !is_genuine(cluster_id, &voucher, verify) {
             break;
         }
+        debug_assert!(voucher.members.contains_key(&own_id), "an accepted voucher lists this node");
         if known.vouched_by_key(&voucher.signer, members_of(&voucher)) {
             believed.push(signer);
         }

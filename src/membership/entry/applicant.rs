@@ -248,6 +248,11 @@ impl Applicant {
         let Some(member) = round.members.front().cloned() else {
             return Some(std::mem::replace(&mut round.outcome, Outcome::NoCluster));
         };
+        debug_assert!(
+            round.request.own.is_none_or(|own| own == member.cluster_id),
+            "a machine that knows its cluster asks no other cluster for an ID"
+        );
+        debug_assert!(!round.is_copy(), "a refused copy asks for no ID");
         let mut application = round.request.application;
         if round.has_diverged(member.cluster_id) {
             application.held = application.held.diverged();

@@ -287,6 +287,11 @@ impl Watch {
                 has_asked_members: self.asked.0.contains_key(recovery) && running_for >= self.ask,
             };
             let decision = decide(heard.decision, evidence);
+            debug_assert!(decision >= heard.decision, "a decision only moves forward");
+            debug_assert!(
+                decision != Decision::Stop || heard.decision == Decision::Stop || evidence.has_asked_members,
+                "a member asks the others before it stops"
+            );
             has_changed |= std::mem::replace(&mut heard.decision, decision) != decision;
         }
         has_changed

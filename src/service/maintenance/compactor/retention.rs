@@ -140,7 +140,12 @@ impl Retention {
             sizes.add(cursor, bytes);
         }
         sizes.trim_to(max_bytes(short_disk_reserve));
-        Ok(Some(by_count.max(sizes.over)).filter(|due| *due > extent.compacted))
+        let due = Some(by_count.max(sizes.over)).filter(|due| *due > extent.compacted);
+        debug_assert!(
+            due.is_none_or(|due| due <= limit),
+            "recent history stays unless a disk is short of space"
+        );
+        Ok(due)
     }
 }
 
