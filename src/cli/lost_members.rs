@@ -1,6 +1,6 @@
 //! What `aspen status` says about members that do not answer: which they are, what that means, and what to do.
 
-use aspen_model::{ClusterOverview, ClusterStatus, Member, NodeState, Role};
+use aspen_model::{ClusterOverview, ClusterStatus, Finding, Member, NodeState, Role};
 
 use super::colour::BAD;
 use super::error::CliError;
@@ -21,9 +21,9 @@ impl<'a> LostMembers<'a> {
         let view = |node_id| nodes.iter().find(|view| view.node_id == node_id);
         let vitals = view(status.node_id).and_then(|own| own.report.as_ref()?.vitals.as_ref());
         // Check whether the queried node takes part in its cluster. Its `findings` are the problems that it reports about
-        // itself. If one of them keeps the node out of the cluster, `status.detail` begins with that finding's message.
+        // itself.
         let mut findings = vitals.into_iter().flat_map(|vitals| &vitals.findings);
-        let takes_part = !findings.any(|finding| status.detail.starts_with(&finding.message))
+        let takes_part = !findings.any(|finding| Finding::KEPT_OUT_CODES.contains(&finding.code.as_str()))
             && !matches!(status.state, NodeState::Removed | NodeState::Stopping | NodeState::WaitingForInit);
         let is_lost = |member: &&Member| view(member.node_id).is_some_and(|view| !view.reachable);
         let lost: Vec<_> = status.members.iter().filter(is_lost).collect();

@@ -27,6 +27,9 @@ use crate::raft_metrics::View;
 /// Maximum number of log entries by which a learner may lag and still be promoted to a voter.
 const PROMOTION_LAG_MAX_ENTRIES: u64 = 1_000;
 
+/// The text in Hiqlite's refusal that shows that another membership change runs. It must stay the same as Hiqlite's.
+const CHANGE_IN_PROGRESS: &str = "InProgress";
+
 /// Whether a Hiqlite node that runs inside this process may bootstrap a new cluster.
 pub enum BootstrapPolicy {
     /// The node bootstraps a cluster when this `Notify` is signalled, which `init` does.
@@ -234,7 +237,9 @@ fn left(deadline: Instant) -> Duration {
 
 fn failed(node_id: NodeId, error: &CallError) -> ClusterError {
     match error {
-        CallError::Refused { reason, .. } if reason.contains("InProgress") => ClusterError::ChangeInProgress,
+        CallError::Refused { reason, .. } if reason.contains(CHANGE_IN_PROGRESS) => {
+            ClusterError::ChangeInProgress
+        }
         _ => ClusterError::Unreachable { node_id, reason: CallError::told(std::slice::from_ref(error)) },
     }
 }

@@ -13,6 +13,7 @@ use super::{AuthError, ClusterVersion, JoinRefusal, NodeId, RestoreId, Revision}
 
 /// The Hiqlite backend starts the `reason` of its [`KvError::NoQuorum`] errors with this prefix. `KvError::action` checks for
 /// the prefix, because a Hiqlite cluster needs different advice.
+/// The released error has no field for the backend, so this text must stay stable.
 const HIQLITE_UNAVAILABLE: &str = "Hiqlite is unavailable: ";
 
 /// Where the leader is, as far as the answering node knows.
@@ -593,5 +594,12 @@ mod tests {
         for error in [KvError::EmptyKey, KvError::RangeTooLarge { max_bytes: 1 }] {
             assert!(!error.is_transient(), "{error}");
         }
+    }
+
+    #[test]
+    fn unavailable_hiqlite_has_its_own_advice() {
+        let released = KvError::NoQuorum { waited_ms: 0, reason: "Hiqlite is unavailable: down".to_owned() };
+        assert_eq!(KvError::hiqlite_unavailable(0, "down"), released);
+        assert!(released.action().contains("Hiqlite's voters"));
     }
 }

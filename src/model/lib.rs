@@ -52,8 +52,8 @@ pub use agent::{
 pub use auth::ROOT;
 pub use backup_status::{BackupStatus, WithBackups};
 pub use cluster::{
-    BackendAddresses, ClusterStatus, DiskState, DiskStatus, LeaderView, Member, MemberProgress,
-    MembershipChange, MembershipChanged, NodeState, Peer, Role,
+    BackendAddresses, CLAUSE_SEPARATOR, ClusterStatus, DiskState, DiskStatus, LeaderView, Member,
+    MemberProgress, MembershipChange, MembershipChanged, NodeState, Peer, Role,
 };
 pub use cluster_error::ClusterError;
 pub use declaration::{Declaration, Listed, UsersReport};

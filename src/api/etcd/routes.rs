@@ -215,9 +215,13 @@ fn method<Q: Name, A: Name>(kind: Kind, handler: Handler) -> Method {
     }
 }
 
+/// How prost's error for a message that is nested too deeply ends. prost does not expose the kind of an error, so this
+/// text must stay the same as prost's.
+const PROST_TOO_DEEP: &str = "recursion limit reached";
+
 fn decode<M: EtcdMessage>(message: Bytes) -> Result<M, Refusal> {
     M::decode(message).map_err(|error| match error.to_string() {
-        reason if reason.ends_with("recursion limit reached") => {
+        reason if reason.ends_with(PROST_TOO_DEEP) => {
             let reason =
                 format!("transactions are nested more than {} levels deep", limits::TXN_DEPTH_MAX_COUNT);
             KvError::BadRequest { reason }.into()

@@ -5,6 +5,12 @@ use std::path::PathBuf;
 
 use aspen_client::tls::TlsFileError;
 
+/// Parts of the error codes of full S3 stores, such as `QuotaExceeded` and `XMinioStorageFull`.
+const FULL_CODE_PARTS: [&str; 2] = ["Quota", "StorageFull"];
+
+/// Backblaze B2 reports a full account only in its message. This text must stay the same as B2's.
+const CAP_EXCEEDED: &str = "cap exceeded";
+
 /// The kind of an error, which decides the exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
@@ -116,9 +122,8 @@ impl Failure {
     pub fn is_full(&self) -> bool {
         let Self::Refused { status, code, message } = self else { return false };
         *status == 507
-            || code.contains("Quota")
-            || code.contains("StorageFull")
-            || message.contains("cap exceeded")
+            || FULL_CODE_PARTS.iter().any(|part| code.contains(*part))
+            || message.contains(CAP_EXCEEDED)
     }
 
     pub fn is_archived(&self) -> bool {

@@ -5,7 +5,7 @@
 
 use aspen_client::KvClient;
 use aspen_model::json::{AuditRecordForm, RestoreReportForm};
-use aspen_model::{BackupCatalog, BackupOrigin};
+use aspen_model::{AuditRecord, BackupCatalog, BackupOrigin};
 use aspen_store::copies::backup::BackupHeader;
 
 use crate::args::{RestoreArgs, RestoreUsers};
@@ -144,14 +144,16 @@ async fn may_be_own(client: &KvClient, origin: BackupOrigin) -> Result<bool, Cli
 }
 
 /// Whether an audit record shows a recovery, at or after `time_ms`, that gave the cluster a new ID unrelated to its old one.
-/// Recoveries by releases up to 0.1.3 did that, and their audit records end in "alone".
+/// Recoveries by releases up to 0.1.3 did that.
 fn loses_id_after(record: &AuditRecordForm, time_ms: u64) -> bool {
-    record.action == "recover" && record.detail.ends_with("alone") && record.at_ms >= time_ms
+    record.action == AuditRecord::RECOVER
+        && record.detail.ends_with(AuditRecord::UNRELATED_ID_ENDING)
+        && record.at_ms >= time_ms
 }
 
 #[cfg(test)]
 mod tests {
-    use aspen_model::{AuditRecord, NodeId};
+    use aspen_model::NodeId;
 
     use super::*;
 

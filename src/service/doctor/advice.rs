@@ -2,6 +2,7 @@
 //! whether the cluster was formed from a list of members or with join tickets. It must never contradict the leader's reconciler,
 //! which changes the membership automatically.
 
+use aspen_membership::reconciler::view::NODE_LABEL;
 use aspen_model::{Declaration, NodeId};
 
 use super::topology::{Node, Occupant, Topology};
@@ -33,11 +34,10 @@ fn reported<'a>(topology: &'a Topology<'a>, codes: &'a [&str]) -> impl Iterator<
     findings.filter(|finding| codes.contains(&finding.code.as_str())).map(|finding| finding.message.as_str())
 }
 
-/// Whether a finding is about the node `id`. The released `Finding` has no field for its subject, so the form `node ID`
-/// in the messages of the reconciler must stay stable.
+/// Whether a finding is about the node `id`.
 fn mentions(message: &str, id: NodeId) -> bool {
     message
-        .split(&format!("node {id}"))
+        .split(&format!("{NODE_LABEL}{id}"))
         .skip(1)
         .any(|rest| !rest.starts_with(|next: char| next.is_ascii_digit()))
 }
@@ -91,6 +91,7 @@ pub(super) fn bring_back(topology: &Topology<'_>, node: &Node<'_>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use aspen_membership::reconciler::view::Seen;
     use aspen_model::{Member, Role};
 
     use super::*;
@@ -133,6 +134,14 @@ mod tests {
     fn a_running_machine_that_stays_out_may_have_been_refused_as_a_copy() {
         for occupant in [Occupant::Refusing, Occupant::Waiting] {
             assert!(advice_for(Some(occupant)).contains("delete the file `refused-copy`"), "{occupant:?}");
+        }
+    }
+
+    #[test]
+    fn member_is_recognized_by_the_label_of_this_and_of_released_reconcilers() {
+        let label = Seen { id: NodeId(31), ..Seen::default() }.label();
+        for message in [label.as_str(), "node 31 (c) is no longer declared in `peers`"] {
+            assert_eq!([3, 31].map(|id| mentions(message, NodeId(id))), [false, true], "{message}");
         }
     }
 }

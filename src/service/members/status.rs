@@ -3,19 +3,19 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use aspen_membership::lineage::findings::{NODE_DIVERGED, NODE_ROLLED_BACK, TOO_MANY_ROLLED_BACK};
+use aspen_membership::entry::STATE_LABEL;
 use aspen_membership::lineage::testimony::Stage;
-use aspen_membership::recovery::watch::{CLUSTER_REPLACED, NODE_RECOVERED};
+use aspen_membership::recovery::watch::NODE_RECOVERED;
 use aspen_model::duration::human;
 use aspen_model::{
-    ClusterStatus, DiskState, DiskStatus, Finding, KvError, Member, NodeId, NodeInfo, NodeState, Role,
+    CLAUSE_SEPARATOR, ClusterStatus, DiskState, DiskStatus, Finding, KvError, Member, NodeId, NodeInfo,
+    NodeState, Role,
 };
 use aspen_raft::consensus::observe::{self, Metrics, Route};
 use aspen_store::copies::snapshot::Receiving;
 use aspen_store::metadata::Metadata;
 use bytesize::ByteSize;
 
-use super::applicant::WAITS_TO_JOIN;
 use super::bootstrap_status::BootstrapStatus;
 use crate::leader::view::LeaderViews;
 use crate::replica::Replica;
@@ -51,7 +51,7 @@ pub(super) fn status(
     if stage.is_excluded() && matches!(state, NodeState::Serving | NodeState::Recovering) {
         state = NodeState::NoLeader;
     }
-    let codes = [CLUSTER_REPLACED, NODE_DIVERGED, TOO_MANY_ROLLED_BACK, WAITS_TO_JOIN, NODE_ROLLED_BACK];
+    let codes = Finding::KEPT_OUT_CODES;
     let waits = codes.into_iter().find_map(|code| findings.iter().find(|finding| finding.code == code));
     let waits = waits.filter(|_| state != NodeState::Stopping);
     if let Some(Finding { message, action, .. }) = &waits {
@@ -62,7 +62,7 @@ pub(super) fn status(
         let transfer = format!("has received {received} of the leader's snapshot of up to {total}");
         detail = match state {
             NodeState::WaitingForInit => format!("node {} is joining, and {transfer}", metrics.id),
-            _ => format!("{detail}; it {transfer}"),
+            _ => format!("{detail}{CLAUSE_SEPARATOR}it {transfer}"),
         };
     }
     if let Some(time) = replica.disk.hanging(now)
@@ -79,24 +79,24 @@ pub(super) fn status(
         && waits.is_none()
         && !detail.contains(&trouble)
     {
-        detail = format!("{detail}; {trouble}");
+        detail = format!("{detail}{CLAUSE_SEPARATOR}{trouble}");
     }
     if let Some(joint) = observe::describe_joint(observe::joint_voters(&metrics))
         && matches!(state, NodeState::Serving | NodeState::NoLeader)
     {
-        detail = format!("{detail}; {joint}");
+        detail = format!("{detail}{CLAUSE_SEPARATOR}{joint}");
     }
     for (old, new) in replica.reader.departures().into_iter().flatten() {
         let is_learner =
             |new: &NodeId| metrics.membership_config.membership().non_write_voter_ids().any(|id| id == *new);
         if let Some(new) = new.filter(is_learner) {
             detail = format!(
-                "{detail}; node {new} replaces node {old} once it has caught up, unless you remove node {new}"
+                "{detail}{CLAUSE_SEPARATOR}node {new} replaces node {old} once it has caught up, unless you remove node {new}"
             );
         }
     }
     if let Some(Finding { message, .. }) = replica.findings.first_of(NODE_RECOVERED) {
-        detail = format!("{detail}; {message}");
+        detail = format!("{detail}{CLAUSE_SEPARATOR}{message}");
     }
     if state == NodeState::Serving && awaits_vote(replica) {
         detail.push_str("; it is not ready until it has been promoted to voter");
@@ -110,7 +110,7 @@ pub(super) fn status(
         state = NodeState::DiskExhausted;
     }
     if stage != Stage::Member && state != NodeState::Stopping {
-        detail = format!("{detail} (state: {})", stage.name());
+        detail = format!("{detail}{STATE_LABEL}{})", stage.name());
     } else if state != NodeState::Serving || waits.is_some() {
         detail = replica.entry_state().label(&detail);
     }
@@ -205,7 +205,7 @@ fn state(replica: &Replica, metrics: &Metrics) -> (NodeState, String) {
         ),
         Route::NoLeader(reason) => (
             NodeState::NoLeader,
-            format!("{reason}; waiting for a majority of the voters to reach each other"),
+            format!("{reason}{CLAUSE_SEPARATOR}waiting for a majority of the voters to reach each other"),
         ),
         Route::Local if !replica.is_recovered() => recovering(),
         Route::Local => {
@@ -323,5 +323,22 @@ fn member(
         last_heard_ms: progress.last_heard_ms,
         supports_version: None,
         name: None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use aspen_membership::lineage::findings::{NODE_DIVERGED, NODE_ROLLED_BACK, TOO_MANY_ROLLED_BACK};
+    use aspen_membership::recovery::watch::CLUSTER_REPLACED;
+
+    use super::*;
+    use crate::members::applicant::WAITS_TO_JOIN;
+
+    #[test]
+    fn codes_that_keep_a_node_out_are_those_of_the_findings() {
+        assert_eq!(
+            Finding::KEPT_OUT_CODES,
+            [CLUSTER_REPLACED, NODE_DIVERGED, TOO_MANY_ROLLED_BACK, WAITS_TO_JOIN, NODE_ROLLED_BACK]
+        );
     }
 }

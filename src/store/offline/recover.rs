@@ -207,10 +207,13 @@ fn last_membership(log: &VerifiedLog, of_state: StoredMembership) -> Result<Stor
 /// surviving node may lack acknowledged writes whose revisions clients have seen, and those revisions must not be used again.
 fn raise_revision_request(node_id: NodeId) -> Proposal {
     let step = RestoreStep::raise_revision(RestoreId::random());
-    // This text must not end in "alone". `aspen restore` takes that ending to mean a recovery by release 0.1.3 or earlier. Those
-    // releases generated a cluster ID unrelated to the old one.
     let detail = format!("forced a new cluster of node {node_id} alone, with a related ID");
-    let record = AuditRecord::begin(node_id, "owner of the data directory", "recover", &detail).done();
+    debug_assert!(
+        !detail.ends_with(AuditRecord::UNRELATED_ID_ENDING),
+        "the new ID is related to the old one"
+    );
+    let record =
+        AuditRecord::begin(node_id, "owner of the data directory", AuditRecord::RECOVER, &detail).done();
     encode_request(&Request { audit: Some(Box::new(record)), ..Request::new(step) })
         .expect("the request is small")
 }
