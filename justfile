@@ -5,9 +5,9 @@ set positional-arguments
 _default:
     @just --list --unsorted
 
-# Before a merge: the short tests. Changes nothing.
+# Before a merge: the lints, the short and the random tests. Changes nothing.
 verify:
-    @scripts/test.sh
+    @scripts/test.sh lints short random
 
 # Test an edit: the tests of a crate in src, of `router` or of `it`, whose names contain FILTER.
 quick WHAT *FILTER:
@@ -19,13 +19,18 @@ fix:
     cargo fmt
     cargo fmt --manifest-path src/netdev/Cargo.toml
     cargo fmt --manifest-path tests/sim/Cargo.toml
+    scripts/check/comments.py --write
 
 # Run groups or steps of scripts/test.sh, such as processes or clippy. --list names them.
 check +NAMES:
     @scripts/test.sh "$@"
 
-# Run all groups of tests.
+# Run the short tests, as the README does.
 test:
+    @scripts/test.sh
+
+# Run all groups of tests.
+test-all:
     @scripts/test.sh --all
 
 # Run a suite of tests/e2e. Without a name, list them.

@@ -1,13 +1,15 @@
 #!/usr/bin/env bash
 # Checks Aspen.
 #
-#   scripts/test.sh            the group `short`: lints, unit tests, the releases' data, and a cluster for each capability
+#   scripts/test.sh            the group `short`: unit tests, the releases' data, and a cluster for each capability
 #   scripts/test.sh --all      all groups, one after the other
 #   scripts/test.sh NAME...    these groups or steps
 #   scripts/test.sh --list     the groups and their steps
 #
-# It needs Rust (rust-version of Cargo.toml) with rustfmt and clippy. As root on Debian it installs what else is missing,
-# and otherwise it names the packages. It prints each step with its time, the output of a step that fails, and PASS or
+# It needs Rust (rust-version of Cargo.toml). The group `short` alone reuses the build of `cargo run`. Every other run
+# needs rustfmt and clippy, and compiles Aspen's crates with clippy, once for the lints and the tests.
+# As root on Debian it installs what else is missing, and otherwise it names the packages.
+# It prints each step with its time, the output of a step that fails, and PASS or
 # FAIL at the end. No test is retried. A skipped test is counted, and fails a run as root.
 # Logs and times are kept in the target directory: CARGO_TARGET_DIR, or `target`, from the repository's root.
 # docs/testing.md has more.
@@ -19,10 +21,12 @@ source scripts/lib/debian.sh
 source scripts/lib/steps.sh
 source scripts/lib/test-steps.sh
 
-ALL_GROUPS=(short processes suites hiqlite simulation static)
+ALL_GROUPS=(lints short random processes suites hiqlite simulation static)
 # Each name is a function `step_NAME` of scripts/lib/test-steps.sh, or a suite of tests/e2e.
 declare -A STEPS_OF=(
-  [short]='format lint-scripts imports messages runner suites-are-run shared-build nextest build clippy short-tests'
+  [lints]='format comments lint-scripts imports messages runner suites-are-run shared-build build clippy'
+  [short]='nextest build short-tests'
+  [random]='random-tests'
   [processes]='next-version without-hiqlite long-tests'
   # The longest come first, except for SUITE_THAT_RUNS_ALONE.
   [suites]='soak hosts kubernetes etcd-clients locks openapi console tls-clients s3 smoke sites monitoring nat nix documents deploy memory'
@@ -92,7 +96,8 @@ CARGO_TARGET_DIR="$(realpath -m "${CARGO_TARGET_DIR:-target}")"
 export CARGO_TARGET_DIR CARGO_TERM_COLOR=never
 # Incremental state takes gigabytes, and slows a first build.
 export CARGO_INCREMENTAL="${CARGO_INCREMENTAL:-0}"
-require_rust
+command -v cargo >/dev/null || stop "cargo is missing. Install Rust from https://rustup.rs"
+if [[ ${names[*]} == short ]]; then build_without_lints; else require_linters; fi
 install_missing cc:gcc git:git curl:curl python3:python3
 begin_run "$CARGO_TARGET_DIR"
 for name in "${names[@]}"; do

@@ -35,7 +35,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        group: [short, processes, suites, hiqlite, simulation, static]
+        group: [lints, short, random, processes, suites, hiqlite, simulation, static]
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:

@@ -19,11 +19,6 @@ let
       # The tests also read the documents, and check each file that those name.
       src = self;
       nativeBuildInputs = old.nativeBuildInputs ++ inputs;
-      # As in scripts/test.sh: neither is of use in a single build, and both take gigabytes.
-      env = old.env // {
-        CARGO_INCREMENTAL = 0;
-        CARGO_PROFILE_DEV_DEBUG = "false";
-      };
       buildPhase = command;
       installPhase = "touch $out";
       # Without optimization glibc warns about fortification, and aws-lc probes the compiler with -Werror.

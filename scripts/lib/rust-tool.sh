@@ -17,7 +17,7 @@ find_tool() {
   fi
   if [[ ! -x $root/bin/$1 ]]; then
     CARGO_PROFILE_DEV_DEBUG=false CARGO_TARGET_DIR="$root/build" timeout "$TOOL_BUILD_TIMEOUT_S" \
-      cargo install "$2@$3" --debug --locked --root "$root" >/dev/null 2>&1 || return 1
+      cargo install "$2@$3" --debug --locked --root "$root" >&2 || return 1
     rm -rf "$root/build"
   fi
   echo "$root/bin/$1"

@@ -10,6 +10,10 @@ NEXTEST_VERSION=0.9.132
 # nextest runs two tests for each core, up to this many. More would queue for the disk.
 TEST_THREADS_MAX_COUNT=16
 STRESS_ROUNDS_COUNT=20
+# The slowest random tests of nextest's profile `short`. The group `random` runs them, and the group `short` does not.
+RANDOM_TESTS='package(aspen-store) & test(/::(damage_of_a_store|flips_of_an_unchecked_state)_that_/)
+  | package(aspen-backup) & test(/^follow::tests::(every_second_is_restored|unknown_times_and_users)_/)
+  | package(aspen-api) & test(/::heavy_client_is_found_among_a_million_/)'
 
 SIMULATION=tests/sim/Cargo.toml
 BENCHMARKS=benches/compare-etcd/Cargo.toml
@@ -21,8 +25,16 @@ HIQLITE_BUILD=(
   --package aspen-man-pages --package aspen-messages --package aspen-netwatch
 )
 
-require_rust() {
-  command -v cargo >/dev/null || stop "cargo is missing. Install Rust from https://rustup.rs"
+# What the step `build` builds. Clippy must also see the examples and benchmarks, which no test runs.
+built_targets=(--all-targets)
+
+# Makes this run reuse Aspen's crates as `cargo run` has built them, and link only the programs that the tests run.
+build_without_lints() {
+  compiler_wrapper=
+  built_targets=(--bins --tests)
+}
+
+require_linters() {
   local tool
   for tool in fmt clippy; do
     cargo "$tool" --version >/dev/null 2>&1 || stop "cargo $tool is missing. Run: rustup component add rustfmt clippy"
@@ -65,7 +77,7 @@ in_nextest() {
     tested_cargo nextest run --retries 0 --status-level pass --success-output immediate --failure-output immediate-final "$@"
 }
 
-# The group `short`.
+# The groups `lints`, `short` and `random`.
 
 check_format() {
   local manifest code=0
@@ -75,27 +87,27 @@ check_format() {
   return "$code"
 }
 
-# dependencies EDGES [FLAG...]: prints the libraries that cargo builds for these kinds of dependencies, with their features.
+# dependencies EDGES [FLAG...]: prints the crates that cargo builds for these kinds of dependencies, with their features.
 dependencies() {
-  cargo tree --locked --edges "$@" --prefix none --format '{p} {f}' | sed -e '/^aspen/d' -e 's/ (\*)$//' | sort -u
+  cargo tree --locked --edges "$@" --prefix none --format '{p} {f}' | sed 's/ (\*)$//' | sort -u
 }
 
 shares_dependencies() {
   local plain tested quick
   plain="$(dependencies normal,build)" && tested="$(dependencies normal,build,dev)" || return
   quick="$(dependencies normal,build,dev --package aspen-features)" || return
-  ! comm -23 <(echo "$plain") <(echo "$quick") | grep . || {
+  ! comm -23 <(echo "$plain") <(echo "$quick") | grep -v '^aspen' | grep . || {
     echo "scripts/quick.sh enables other features of these libraries, and so builds them again. See tests/features/Cargo.toml."
     return 1
   }
   ! comm -23 <(echo "$plain") <(echo "$tested") | grep . || {
-    echo "The tests enable more features of these libraries, and so build them again. See tests/features/Cargo.toml."
+    echo "The tests enable more features of these crates, and so build them again. See tests/features/Cargo.toml."
     return 1
   }
 }
 
-build_all_targets() {
-  tested_cargo build --locked --all-targets || return
+build_targets() {
+  tested_cargo build --locked "${built_targets[@]}" || return
   # The first nodes' syncs would otherwise wait for the gigabytes that the build has written.
   sync --file-system "$CARGO_TARGET_DIR"
   export ASPEN_BINARIES="$CARGO_TARGET_DIR/debug"
@@ -104,7 +116,7 @@ build_all_targets() {
 # nextest accepts a name that matches nothing, so a test would change its group when it is renamed.
 are_named_tests_known() {
   local tests name code=0
-  tests="$(tested_cargo nextest list --locked --cargo-quiet)" || return
+  tests="$(tested_cargo nextest list --locked --tests --cargo-quiet)" || return
   while IFS= read -r name; do
     grep -qE " ${name/%\*/.*}\$" <<<"$tests" && continue
     echo ".config/nextest.toml names $name, but there is no such test"
@@ -113,20 +125,28 @@ are_named_tests_known() {
   return "$code"
 }
 
-short_tests() { are_named_tests_known && in_nextest --locked --profile short; }
+short_tests() { are_named_tests_known && in_nextest --locked --tests --profile short --filterset "not ($RANDOM_TESTS)"; }
 
 step_format() { step format 'rustfmt on all Rust files' check_format; }
 step_lint-scripts() { step lint-scripts 'shellcheck, ruff and mypy on shell and Python files' scripts/check/lint.sh; }
+step_comments() { step comments 'the width of comments in Rust files' scripts/check/comments.py; }
 step_imports() { step imports 'cycles between modules' scripts/check/imports.py; }
 step_messages() { step messages 'help, errors and log lines against their snapshot' scripts/check/messages.py; }
 step_runner() { step runner 'that failures and skipped tests fail this script' tests/steps.sh; }
 step_suites-are-run() { step suites-are-run 'that a group or the workflow runs each suite' scripts/check/suites.sh; }
 step_shared-build() { step shared-build 'that the tests and scripts/quick.sh share the libraries of cargo run' shares_dependencies; }
-step_nextest() { step nextest 'the test runner, installed if it is missing' use_tool cargo-nextest "$NEXTEST_VERSION"; }
-step_build() { step build 'the programs and their tests, compiled by clippy' build_all_targets; }
+step_nextest() {
+  step nextest "the test runner. Installing a missing one can take $((TOOL_BUILD_TIMEOUT_S / 60)) minutes: see $LOGS/nextest.log" \
+    use_tool cargo-nextest "$NEXTEST_VERSION"
+}
+step_build() { step build 'the programs and their tests' build_targets; }
 step_clippy() { ! needs_build clippy || step clippy 'the warnings of that build' has_no_warnings build; }
 step_short-tests() {
   ! needs_tests short-tests || step short-tests 'units, router, releases, and a cluster for each capability' short_tests
+}
+step_random-tests() {
+  ! needs_tests random-tests || step random-tests 'the slowest random tests' \
+    in_nextest --locked --tests --profile short --filterset "$RANDOM_TESTS"
 }
 
 # The group `processes`.
@@ -154,7 +174,7 @@ step_without-hiqlite() {
 }
 step_long-tests() {
   needs_tests long-tests && needs long-tests next-version || return 0
-  step long-tests 'all Rust tests that the short tests leave out' long_tests
+  step long-tests 'all Rust tests that the groups short and random leave out' long_tests
 }
 
 # The group `suites`.

@@ -5,11 +5,10 @@
 # tested_cargo ARGUMENT...: cargo with the settings of the tested build. They apply only to Aspen's own crates, so the
 # dependencies are those of a plain `cargo run`.
 #
-# Clippy is the compiler, which saves a second pass for the lints. Incremental state takes gigabytes, and a panic names
-# its line without debug information. rustc's allocator is faster with huge pages.
+# Clippy is the compiler, which saves a second pass for the lints. If `compiler_wrapper` is set and empty, rustc is, and
+# Aspen's crates are those of `cargo run` too. rustc's allocator is faster with huge pages.
 tested_cargo() {
-  RUSTC_WORKSPACE_WRAPPER=clippy-driver CARGO_INCREMENTAL="${CARGO_INCREMENTAL:-0}" \
-    CARGO_PROFILE_DEV_DEBUG="${CARGO_PROFILE_DEV_DEBUG:-false}" \
+  RUSTC_WORKSPACE_WRAPPER="${compiler_wrapper-clippy-driver}" \
     MALLOC_CONF="${MALLOC_CONF:-thp:always,metadata_thp:always}" cargo "$@"
 }
 
@@ -20,8 +19,8 @@ in_variant() {
   CARGO_BUILD_BUILD_DIR="$target" CARGO_TARGET_DIR="$target/$1" "${@:2}"
 }
 
-# build_tested: builds both programs as `cargo test` does. An example enables the features that the tests enable.
-build_tested() { tested_cargo build --locked --bins --example handshake-flood; }
+# build_tested: builds both programs as `cargo test` does.
+build_tested() { tested_cargo build --locked --bins; }
 
 # build_next_version CARGO_COMMAND [FLAG...]: builds the node of the next cluster version, to which the tests of an
 # upgrade upgrade, and sets ASPEN_NEXT_VERSION to it.
