@@ -190,18 +190,20 @@ fn error_codes_are_produced_and_keep_their_documented_status() {
         let text = fs::read_to_string(file).unwrap();
         source.extend(text.split("#[cfg(test)]\nmod tests {").next().unwrap().split_whitespace());
     }
+    // A code is the value of a match arm, of a constant, or of a field in a fixed reply.
+    let produced: BTreeSet<&str> = ["=>\"", "=>(\"", "=>{(\"", "&str=\"", "\"code\":\""]
+        .into_iter()
+        .flat_map(|before| source.match_indices(before))
+        .filter_map(|(at, before)| source[at + before.len()..].split('"').next())
+        .collect();
     let manual = include_str!("../../../docs/reference/errors.md");
     assert_each("error", |line| {
         let (code, status) = line.split_once(' ').map_or((line, None), |(code, status)| (code, Some(status)));
-        // A code is the value of a match arm, of a constant, or of a field in a fixed reply.
-        let is_produced = ["=>", "=>(", "=>{(", "&str=", "\"code\":"]
-            .iter()
-            .any(|before| source.contains(&format!("{before}\"{code}\"")));
         let has_status = |status| {
             let mut rows = manual.lines().map(|row| row.split(" | ").collect::<Vec<_>>());
             rows.any(|cells| cells[0].contains(&format!("`{code}`")) && cells.get(1) == Some(&status))
         };
-        is_produced && status.is_none_or(has_status)
+        produced.contains(code) && status.is_none_or(has_status)
     });
 }
 
