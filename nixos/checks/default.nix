@@ -55,8 +55,16 @@ let
     builtins.deepSeq run run
   );
 
+  lintNames = [
+    "lints"
+    "fmt"
+    "documents"
+    "units"
+  ];
+
   # Nix builds in parallel whatever does not depend on each other. So each check that depends on timing waits for the one
-  # before it, and the first waits for all other builds.
+  # before it, and the first waits for the other builds. A failure stops all that wait for it, so nothing waits for a
+  # lint. The lints run while `tests` still compiles.
   timed =
     lib.foldl'
       (
@@ -72,7 +80,8 @@ let
       )
       {
         tests = tests.overrideAttrs {
-          builtAfter = lib.attrValues untimed ++ lib.catAttrs "driver" (lib.attrValues runs);
+          builtAfter =
+            lib.attrValues (removeAttrs untimed lintNames) ++ lib.catAttrs "driver" (lib.attrValues runs);
         };
       }
       scenarios;
