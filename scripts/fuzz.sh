@@ -2,7 +2,7 @@
 # Feeds every decoder of bytes from outside with what a fuzzer makes up.
 #
 #   scripts/fuzz.sh [SECONDS] [TARGET...]    each target, or these, for so long (60 s unless told otherwise)
-#   scripts/fuzz.sh --minimise [TARGET...]   moves what was found into fuzz/corpus, as few files as do, and no more
+#   scripts/fuzz.sh --minimise [TARGET...]   packs what was found into fuzz/corpus, as few inputs as do, and no more
 #                                            than a hundred
 #   scripts/fuzz.sh --list                   the targets
 #
@@ -84,6 +84,22 @@ run() {
     -rss_limit_mb=$MEMORY_MAX_MIB -malloc_limit_mb=$ALLOCATION_MAX_MIB "${@:2}"
 }
 
+# unpack TARGET DIRECTORY: writes each line of the target's pack to a file, which is named as libFuzzer would name it.
+unpack() {
+  local line
+  [[ -f fuzz/corpus/$1.base64 ]] || return 0
+  while IFS= read -r line; do
+    base64 --decode <<<"$line" >"$scratch/input"
+    mv "$scratch/input" "$2/$(sha1sum <"$scratch/input" | cut -d ' ' -f 1)"
+  done <"fuzz/corpus/$1.base64"
+}
+
+# pack TARGET DIRECTORY: replaces the target's pack with the inputs in the directory that libFuzzer has named.
+pack() {
+  find "$2" -type f ! -name 'seed-*' ! -name 'found-*' -exec base64 --wrap 0 {} \; -printf '\n' |
+    LC_ALL=C sort >"fuzz/corpus/$1.base64"
+}
+
 scratch="$(mktemp -d)"
 trap 'rm -rf "$scratch"' EXIT
 failed=()
@@ -91,6 +107,7 @@ table=('| target | executions | seconds | edges | outcome |' '|---|---|---|---|-
 for target in "${selected[@]}"; do
   found="$CARGO_TARGET_DIR/fuzz-corpus/$target"
   mkdir -p "$found" "fuzz/corpus/$target" "fuzz/artifacts/$target"
+  unpack "$target" "$found"
   if [[ $mode == minimise ]]; then
     mkdir -p "$scratch/$target"
     cp -p "fuzz/corpus/$target/"seed-* "$scratch/$target/"
@@ -102,9 +119,8 @@ for target in "${selected[@]}"; do
       awk -v max=$CORPUS_MAX_COUNT '{ path[NR] = $2 }
         END { for (i = 0; i < max && NR > max; i++) kept[int(i * NR / max) + 1]
               for (i = 1; i <= NR; i++) if (NR > max && !(i in kept)) print path[i] }' | xargs -r rm --
-    rm -rf "fuzz/corpus/$target"
-    mv "$scratch/$target" "fuzz/corpus/$target"
-    printf 'ok    %s: %s\n' "$target" "$(find "fuzz/corpus/$target" -type f | wc -l) inputs"
+    pack "$target" "$scratch/$target"
+    printf 'ok    %s: %s\n' "$target" "$(find "$scratch/$target" -type f | wc -l) inputs"
     continue
   fi
   outcome='nothing found'

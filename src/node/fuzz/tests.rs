@@ -17,34 +17,39 @@ fn fuzz() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz")
 }
 
-fn corpus(target: &Target) -> Vec<PathBuf> {
+/// Returns the name and the bytes of each input: the files in the target's directory, and the lines of its pack.
+fn corpus(target: &Target) -> Vec<(String, Vec<u8>)> {
     let dir = fuzz().join("corpus").join(target.name);
-    let files = fs::read_dir(&dir).unwrap_or_else(|error| panic!("{}: {error}", dir.display()));
-    let mut files: Vec<PathBuf> = files.map(|file| file.unwrap().path()).collect();
-    files.sort();
-    files
-}
-
-fn name(file: &Path) -> &str {
-    file.file_name().and_then(|name| name.to_str()).unwrap()
+    let mut inputs = Vec::new();
+    for file in fs::read_dir(&dir).unwrap_or_else(|error| panic!("{}: {error}", dir.display())) {
+        let file = file.unwrap();
+        inputs.push((file.file_name().into_string().unwrap(), fs::read(file.path()).unwrap()));
+    }
+    inputs.sort();
+    let pack = dir.with_extension("base64");
+    if pack.exists() {
+        for (index, line) in fs::read_to_string(&pack).unwrap().lines().enumerate() {
+            let input = data_encoding::BASE64.decode(line.as_bytes()).unwrap();
+            inputs.push((format!("line {} of {}", index + 1, pack.display()), input));
+        }
+    }
+    inputs
 }
 
 #[test]
 fn every_input_of_the_corpus_keeps_the_properties() {
     let mut failures = Vec::new();
     for target in TARGETS {
-        let files = corpus(target);
-        assert!(!files.is_empty(), "{} has no corpus", target.name);
-        for file in files {
-            let input = fs::read(&file).unwrap();
+        let inputs = corpus(target);
+        assert!(!inputs.is_empty(), "{} has no corpus", target.name);
+        for (name, input) in inputs {
             match catch_unwind(|| target.check(&input)) {
-                Ok(false) if name(&file).starts_with(SEED) => failures.push(format!(
-                    "{} refuses {}, which was a real encoding: is what it stands for still readable?",
-                    target.name,
-                    file.display()
+                Ok(false) if name.starts_with(SEED) => failures.push(format!(
+                    "{} refuses {name}, which was a real encoding: is what it stands for still readable?",
+                    target.name
                 )),
                 Ok(_) => {}
-                Err(_) => failures.push(format!("{} fails with {}", target.name, file.display())),
+                Err(_) => failures.push(format!("{} fails with {name}", target.name)),
             }
         }
     }
@@ -100,7 +105,6 @@ fn every_target_has_its_program() {
 /// The corpus must stay small, because every checkout has it.
 #[test]
 fn corpus_is_small() {
-    let files = TARGETS.iter().flat_map(corpus);
-    let bytes: u64 = files.map(|file| file.metadata().unwrap().len()).sum();
+    let bytes: usize = TARGETS.iter().flat_map(corpus).map(|(_, input)| input.len()).sum();
     assert!(bytes <= 512 * 1024, "the corpus has {bytes} bytes: minimise it with scripts/fuzz.sh --minimise");
 }
