@@ -12,7 +12,7 @@ mod suggestions;
 mod users;
 mod waiting;
 
-use std::process::{Command, Output};
+use std::process::Output;
 use std::time::{Duration, Instant};
 
 use aspen_model::TicketId;
@@ -20,19 +20,15 @@ use aspen_transport::ticket::join::JoinTicket;
 use serde_json::Value as Json;
 
 use crate::support::cluster::Cluster;
-use crate::support::node::{Node, coverage_file};
+use crate::support::node::Node;
+use crate::support::programs;
 
 /// Exit codes of the programs: refused by the cluster, and not understood at all.
 const REFUSED: i32 = 4;
 const USAGE: i32 = 2;
 
 fn aspen(node: &Node, arguments: &[&str]) -> Output {
-    let run = Command::new(env!("CARGO_BIN_EXE_aspen"))
-        .args(["--addr", &node.http().to_string()])
-        .args(arguments)
-        .env_clear()
-        .envs(coverage_file())
-        .output();
+    let run = programs::aspen_at(node.http()).args(arguments).output();
     run.expect("the client's binary starts")
 }
 
@@ -208,9 +204,8 @@ async fn du_and_top_advise_upgrading_a_node_without_their_routes() {
     let old_node = axum::Router::new().fallback(async move || (axum::http::StatusCode::NOT_FOUND, refusal));
     tokio::spawn(async move { axum::serve(listener, old_node).await });
     for command in ["du", "top"] {
-        let mut aspen = Command::new(env!("CARGO_BIN_EXE_aspen"));
-        let output =
-            aspen.env_clear().envs(coverage_file()).args(["--addr", &address, command]).output().unwrap();
+        let mut aspen = programs::aspen();
+        let output = aspen.args(["--addr", &address, command]).output().unwrap();
         assert_parts(&String::from_utf8_lossy(&output.stderr), &["release is too old for that: upgrade it"]);
     }
 }

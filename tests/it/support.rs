@@ -15,6 +15,7 @@ pub mod memory;
 pub mod node;
 mod ports;
 pub mod preload;
+pub mod programs;
 pub mod releases;
 pub mod tunnel;
 pub mod writers;

@@ -8,6 +8,7 @@ use crate::support::bearer::post;
 use crate::support::cluster::Cluster;
 use crate::support::eventually;
 use crate::support::node::Node;
+use crate::support::programs;
 
 async fn lines(node: &Node) -> String {
     let records = node.client().audit(100).await.unwrap().records.into_iter();
@@ -50,7 +51,7 @@ async fn each_member_tells_who_did_what_also_without_a_quorum_and_after_a_recove
     let survivor = &mut cluster.nodes[0];
     assert!(!survivor.client().audit(1).await.unwrap().is_current);
     survivor.terminate();
-    let mut recover = Command::new(env!("CARGO_BIN_EXE_aspen-node"));
+    let mut recover = Command::new(programs::NODE);
     assert!(
         recover
             .args(["recover", "--yes", "--data-dir"])

@@ -14,6 +14,7 @@ use tempfile::TempDir;
 use super::write_secret;
 use crate::availability::clock_jumps::Clock;
 use crate::support::node::Node;
+use crate::support::programs;
 use crate::support::tunnel::{aspen, keygen};
 use crate::support::wait_until;
 
@@ -163,7 +164,7 @@ fn the_same_files_work_after_a_healing_a_recovery_and_a_rebuild() {
     println!("phase: the majority loses its disks");
     cluster.nodes[1..].iter_mut().for_each(wipe);
     cluster.nodes[0].kill();
-    let mut recover = Command::new(env!("CARGO_BIN_EXE_aspen-node"));
+    let mut recover = Command::new(programs::NODE);
     succeed(recover.args(["recover", "--yes", "--data-dir"]).arg(&cluster.nodes[0].dir).output().unwrap());
     cluster.start_nodes();
     cluster.await_served();

@@ -10,7 +10,7 @@ use std::time::Instant;
 use super::write_secret;
 use crate::support::node::{Node, free_tcp_port};
 use crate::support::tunnel::aspen;
-use crate::support::{PATIENCE, skipped};
+use crate::support::{PATIENCE, programs, skipped};
 
 /// A user that owns nothing here.
 const OTHER_USER: u32 = 47_110;
@@ -53,7 +53,7 @@ fn a_user_outside_the_group_of_the_socket_learns_that_group_without_a_wait() {
     let dir = temporary.path();
     let (program, run, socket) = (dir.join("aspen"), dir.join("run"), dir.join("run/socket"));
     // The other user may be unable to enter the build directory.
-    fs::copy(env!("CARGO_BIN_EXE_aspen"), &program).unwrap();
+    fs::copy(programs::ASPEN, &program).unwrap();
     fs::create_dir(&run).unwrap();
     let mut node = Node::new(1, dir, &["--unix-socket", socket.to_str().unwrap(), "--unix-socket-group=0"]);
     node.start_serving();

@@ -26,6 +26,7 @@ use crate::support::http::request;
 use crate::support::memory::{SIZES, growth_max_mib};
 use crate::support::node::Node;
 use crate::support::noise;
+use crate::support::programs;
 
 async fn single(flags: &[&str]) -> (TempDir, Node, Grpc) {
     let dir = tempfile::tempdir().unwrap();
@@ -434,7 +435,7 @@ async fn requests_at_the_highest_settings_are_replicated_restarted_and_restored(
     let (dir, other, restored) = single(&[]).await;
     let backup = dir.path().join("backup");
     for (node, command) in [(&*node, "backup"), (&other, "restore")] {
-        let mut aspen = std::process::Command::new(env!("CARGO_BIN_EXE_aspen"));
+        let mut aspen = std::process::Command::new(programs::ASPEN);
         aspen.env("XDG_STATE_HOME", dir.path()).args(["--addr", &node.http().to_string(), command]);
         let output = aspen.arg(&backup).output().unwrap();
         assert!(output.status.success(), "{output:?}");

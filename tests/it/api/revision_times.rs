@@ -1,6 +1,6 @@
 //! The times of revisions: `--at`, `aspen history` and backups of earlier revisions.
 
-use std::process::{Command, Output};
+use std::process::Output;
 
 use aspen_model::ClusterVersion;
 use aspen_model::clock::{now_ms, whole_second_ms};
@@ -10,15 +10,15 @@ use crate::availability::clock_jumps::{Clock, add_users, log_in};
 use crate::support::bearer::{headers, post, text};
 use crate::support::cluster::Cluster;
 use crate::support::http::request;
-use crate::support::node::{Node, coverage_file};
-use crate::support::{eventually, wait_until};
+use crate::support::node::Node;
+use crate::support::{eventually, programs, wait_until};
 
 const YEAR_S: u64 = 365 * 86_400;
 
 fn aspen(node: &Node, words: &str) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_aspen"));
-    command.args(["--addr", &node.http().to_string()]).args(words.split(' '));
-    command.env_clear().envs(coverage_file()).current_dir(node.dir.parent().unwrap()).output().unwrap()
+    let mut command = programs::aspen_at(node.http());
+    command.args(words.split(' '));
+    command.current_dir(node.dir.parent().unwrap()).output().unwrap()
 }
 
 #[track_caller]

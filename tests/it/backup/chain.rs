@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use aspen_model::{BackupCatalog, BackupLease, BackupOrigin, ClusterId, NodeId, Revision};
 use aspen_store::copies::backup::{BackupHeader, BackupRow, BackupWriter, ChainId, ChangeWriter, Position};
@@ -11,7 +10,7 @@ use serde_json::{Value, json};
 use uuid::Uuid;
 
 use crate::support::cluster::Cluster;
-use crate::support::node::coverage_file;
+use crate::support::programs;
 
 /// A revision, and the seconds since 1970.
 type At = (u64, u64);
@@ -126,9 +125,9 @@ impl Site {
     /// Returns the standard output. Each of `parts` must be in either output.
     #[track_caller]
     fn run(&self, words: &str, code: i32, parts: &[&str]) -> String {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_aspen"));
+        let mut command = programs::aspen();
         command.args(["--addr", &self.0.nodes[0].http().to_string()]).args(words.split(' '));
-        let output = command.current_dir(self.0.dir()).env_clear().envs(coverage_file()).output().unwrap();
+        let output = command.current_dir(self.0.dir()).output().unwrap();
         let [out, err] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
         let has_parts = parts.iter().all(|part| out.contains(part) || err.contains(part));
         assert!(

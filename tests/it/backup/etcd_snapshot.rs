@@ -12,8 +12,8 @@ use sha2::{Digest, Sha256};
 
 use crate::support::bearer::{post, text};
 use crate::support::cluster::Cluster;
-use crate::support::node::{Node, coverage_file};
-use crate::support::{releases, skipped, wait_until};
+use crate::support::node::Node;
+use crate::support::{programs, releases, skipped, wait_until};
 
 const TOKEN: &str = "the-token-of-this-node";
 
@@ -31,9 +31,9 @@ fn printed(output: &Output) -> String {
 }
 
 fn aspen(node: &Node, words: &[&str], file: impl AsRef<OsStr>) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_aspen"));
-    command.args(["--addr", &url(node)]).args(words).arg(file).stdin(Stdio::null());
-    command.env_clear().envs(coverage_file()).output().unwrap()
+    let mut command = programs::aspen_at(url(node));
+    command.args(words).arg(file).stdin(Stdio::null());
+    command.output().unwrap()
 }
 
 fn restore(node: &Node, file: impl AsRef<OsStr>) {

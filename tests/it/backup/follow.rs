@@ -12,7 +12,8 @@ use std::process::{Child, Command, Stdio};
 use serde_json::{Value, json};
 
 use crate::support::cluster::Cluster;
-use crate::support::node::{Node, coverage_file};
+use crate::support::node::Node;
+use crate::support::programs;
 use crate::support::wait_until;
 
 /// A key pair for these tests alone.
@@ -32,9 +33,9 @@ impl Site {
 
     fn command(&self, cluster: &Cluster, words: &str) -> Command {
         let addresses: Vec<_> = cluster.nodes.iter().map(|node| node.http().to_string()).collect();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_aspen"));
+        let mut command = programs::aspen();
         command.args(["--json", "--addr", &addresses.join(",")]).args(words.split_whitespace());
-        command.stdin(Stdio::null()).current_dir(self.0.path()).env_clear().envs(coverage_file());
+        command.stdin(Stdio::null()).current_dir(self.0.path());
         command
     }
 

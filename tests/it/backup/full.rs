@@ -16,8 +16,8 @@ use data_encoding::BASE64;
 use serde_json::{Value, json};
 
 use crate::support::cluster::Cluster;
-use crate::support::node::{Node, coverage_file};
-use crate::support::{eventually, noise, releases};
+use crate::support::node::Node;
+use crate::support::{eventually, noise, programs, releases};
 
 /// Keys that take up several chunks of a backup together.
 const KEYS: u64 = 40;
@@ -34,9 +34,8 @@ fn aspen(cluster: &Cluster, words: &[&str]) -> Command {
 }
 
 fn aspen_at(addresses: &str, words: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_aspen"));
-    command.args(["--addr", addresses]).args(words).stdin(Stdio::null());
-    command.env_clear().envs(coverage_file());
+    let mut command = programs::aspen_at(addresses);
+    command.args(words).stdin(Stdio::null());
     command
 }
 

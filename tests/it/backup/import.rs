@@ -6,7 +6,7 @@ use std::fmt::Display;
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use aspen_model::{KeyRange, PutRequest, TxnRequest};
@@ -15,8 +15,8 @@ use serde_json::{Value, json};
 
 use crate::support::bearer::text;
 use crate::support::cluster::Cluster;
-use crate::support::node::{Node, coverage_file};
-use crate::support::{eventually, wait_until};
+use crate::support::node::Node;
+use crate::support::{eventually, programs, wait_until};
 
 /// An import in progress.
 struct Import {
@@ -31,11 +31,9 @@ impl Import {
 
     fn with_flags(old: impl Display, node: &Node, flags: &[&str]) -> Self {
         let log = node.dir.with_extension("import");
-        let process = Command::new(env!("CARGO_BIN_EXE_aspen"))
+        let process = programs::aspen()
             .args(["--addr", &node.http().to_string(), "import", &old.to_string()])
             .args(flags)
-            .env_clear()
-            .envs(coverage_file())
             .stdin(Stdio::null())
             .stderr(File::create(&log).unwrap())
             .spawn();

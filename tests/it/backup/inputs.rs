@@ -2,10 +2,11 @@
 
 use std::fs;
 use std::io::{self, Read};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use crate::support::cluster::Cluster;
-use crate::support::node::{Node, coverage_file};
+use crate::support::node::Node;
+use crate::support::programs;
 
 const SNAPSHOT: &[u8] = include_bytes!("../../fixtures/etcd/3.5.30.db");
 
@@ -15,12 +16,8 @@ const TWO_FILES: &[u8] = include_bytes!("../../fixtures/etcd/two-files.zip");
 
 /// Runs a command in the cluster's directory, and checks its exit code and a part of its output.
 fn expect(node: &Node, line: &str, mut input: impl Read, code: i32, part: &str) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_aspen"));
-    command
-        .args(["--addr", &node.http().to_string()])
-        .args(line.split(' '))
-        .env_clear()
-        .envs(coverage_file());
+    let mut command = programs::aspen_at(node.http());
+    command.args(line.split(' '));
     command.current_dir(node.dir.parent().unwrap());
     let mut child =
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();

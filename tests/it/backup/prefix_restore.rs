@@ -20,8 +20,8 @@ use aspen_model::{EventType, KeyRange, Revision};
 use serde_json::{Value, json};
 
 use crate::support::cluster::Cluster;
-use crate::support::node::{Node, coverage_file};
-use crate::support::{PATIENCE, wait_until};
+use crate::support::node::Node;
+use crate::support::{PATIENCE, programs, wait_until};
 
 /// A cluster of one node, in whose directory the commands run.
 struct Store(Cluster);
@@ -39,9 +39,9 @@ impl Store {
     }
 
     fn spawn(&self, address: SocketAddr, words: &str) -> Child {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_aspen"));
-        command.args(["--addr", &address.to_string()]).args(words.split(' ')).current_dir(self.0.dir());
-        command.env_clear().envs(coverage_file()).stdin(Stdio::null());
+        let mut command = programs::aspen_at(address);
+        command.args(words.split(' ')).current_dir(self.0.dir());
+        command.stdin(Stdio::null());
         command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
     }
 

@@ -1,6 +1,5 @@
 //! Backups to a store that misbehaves as Amazon S3 and caches can. tests/e2e/s3 has the tests with a real store.
 
-use std::process::Command;
 use std::sync::{Arc, Mutex};
 
 use axum::Router;
@@ -10,7 +9,7 @@ use axum::response::{IntoResponse, Response};
 use tokio::net::TcpListener;
 
 use crate::support::cluster::Cluster;
-use crate::support::node::coverage_file;
+use crate::support::programs;
 
 #[derive(Clone, Copy)]
 enum Fault {
@@ -89,12 +88,8 @@ async fn run(
         }
     });
     tokio::spawn(async move { axum::serve(listener, router).await });
-    let mut command = Command::new(env!("CARGO_BIN_EXE_aspen"));
-    command
-        .args(["--addr", &cluster.nodes[0].http().to_string()])
-        .args(line.split(' '))
-        .env_clear()
-        .envs(coverage_file());
+    let mut command = programs::aspen();
+    command.args(["--addr", &cluster.nodes[0].http().to_string()]).args(line.split(' '));
     command.envs([
         ("AWS_ENDPOINT_URL", &*endpoint),
         ("AWS_ACCESS_KEY_ID", "id"),

@@ -8,6 +8,7 @@ use super::{
     FAILED, assert_data_kept, assert_ends, serving_with_data, stopped_with_data, temporary_directory,
 };
 use crate::support::node::Node;
+use crate::support::programs;
 
 /// A node that is told to use the directory of another one.
 fn in_directory_of(other: &Node, id: u64, base: &Path) -> Node {
@@ -33,11 +34,8 @@ fn directory_of_another_key_is_refused_and_stays_as_it_was() {
     let dir = temporary_directory();
     let mut owner = stopped_with_data(1, dir.path());
     let secret = dir.path().join("other-key");
-    let made = Command::new(env!("CARGO_BIN_EXE_aspen-node"))
-        .args(["keygen", "--out"])
-        .arg(&secret)
-        .output()
-        .expect("keygen runs");
+    let made =
+        Command::new(programs::NODE).args(["keygen", "--out"]).arg(&secret).output().expect("keygen runs");
     assert!(made.status.success(), "{made:?}");
     let other_key = String::from_utf8(made.stdout).expect("a key is printed in hex");
     let secret = secret.to_string_lossy();

@@ -11,7 +11,7 @@ use serde_json::json;
 use super::{REFUSED, assert_data_kept, assert_ends, stopped_with_data, temporary_directory};
 use crate::support::http::request;
 use crate::support::node::Node;
-use crate::support::{bearer, wait_until};
+use crate::support::{bearer, programs, wait_until};
 
 const TOKEN: &str = "the-real-token-of-this-node";
 
@@ -40,7 +40,7 @@ fn run(program: &str, dir: &Path, arguments: &[&str]) -> Output {
 
 /// The exit code and all output of `--check-config`.
 fn check(dir: &Path, flags: &[&str]) -> (i32, String) {
-    let output = run(env!("CARGO_BIN_EXE_aspen-node"), dir, &[flags, &["--check-config"]].concat());
+    let output = run(programs::NODE, dir, &[flags, &["--check-config"]].concat());
     (output.status.code().unwrap(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }
 
@@ -68,11 +68,8 @@ fn a_comment_is_no_token_but_a_token_may_begin_with_a_hash_or_be_quoted() {
     wait_until("the node warns", || node.log().contains("It is a comment"));
     let addr = format!("http://{}", node.http());
     let put = || {
-        let output = run(
-            env!("CARGO_BIN_EXE_aspen"),
-            dir.path(),
-            &["--addr", &addr, "--token-file", &file, "put", "k", "v"],
-        );
+        let output =
+            run(programs::ASPEN, dir.path(), &["--addr", &addr, "--token-file", &file, "put", "k", "v"]);
         assert!(output.status.success(), "{output:?}");
         String::from_utf8(output.stderr).unwrap()
     };
@@ -101,11 +98,8 @@ fn a_node_joins_with_a_saved_key_ticket_and_configuration() {
     let dir = temporary_directory();
     let mut one = Node::new(1, dir.path(), &[]);
     one.start_serving();
-    let issued = run(
-        env!("CARGO_BIN_EXE_aspen"),
-        dir.path(),
-        &["--addr", &format!("http://{}", one.http()), "ticket", "new"],
-    );
+    let issued =
+        run(programs::ASPEN, dir.path(), &["--addr", &format!("http://{}", one.http()), "ticket", "new"]);
     let ticket = String::from_utf8(issued.stdout).unwrap().trim().to_uppercase();
     let wrapped: Vec<_> = ticket.as_bytes().chunks(76).map(String::from_utf8_lossy).collect();
     let ticket = save(dir.path(), "ticket", format!("\u{feff}# for Zürich\r\n{}\r\n", wrapped.join("\r\n")));
@@ -162,11 +156,8 @@ fn json_is_read_with_a_byte_order_mark_and_values_keep_theirs() {
     }
     let txn = json!({ "success": [{ "put": { "key": "txn", "value": value } }] });
     let txn = save(dir.path(), "txn.json", utf16(&txn.to_string()));
-    let output = run(
-        env!("CARGO_BIN_EXE_aspen"),
-        dir.path(),
-        &["--addr", &format!("http://{}", node.http()), "txn", &txn],
-    );
+    let output =
+        run(programs::ASPEN, dir.path(), &["--addr", &format!("http://{}", node.http()), "txn", &txn]);
     assert!(output.status.success(), "{output:?}");
     assert_eq!(node.value("txn").as_deref(), Some(value));
 }

@@ -8,6 +8,7 @@ use tempfile::TempDir;
 
 use super::{USAGE, aspen, assert_parts, json, refusal, says};
 use crate::support::node::{Node, coverage_file};
+use crate::support::programs;
 
 fn serving() -> (TempDir, Node) {
     let dir = tempfile::tempdir().unwrap();
@@ -31,7 +32,7 @@ fn durations_take_units() {
         assert_parts(&refusal(&node, &["--timeout", timeout, "status"], USAGE), &["from 1ms to 24h"]);
     }
     assert_parts(&refusal(&node, &["elect", "job", "me", "--ttl", "1s"], USAGE), &["at least 2 seconds"]);
-    says(&node, &["lock", "job", "--ttl", "1m", "--", env!("CARGO_BIN_EXE_aspen"), "--version"]);
+    says(&node, &["lock", "job", "--ttl", "1m", "--", programs::ASPEN, "--version"]);
     says(&node, &["bench", "--clients", "1", "--duration", "500ms", "--warmup", "0s"]);
 }
 
@@ -65,8 +66,8 @@ fn a_backup_goes_to_a_pipe_and_fails_if_that_closes() {
         assert_parts(&refusal(&node, &["backup", flag, "-"], USAGE), &[reason]);
     }
     let (_, closed) = std::io::pipe().unwrap();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_aspen"));
-    command.args(["--addr", &node.http().to_string(), "backup", "-"]).env_clear().envs(coverage_file());
+    let mut command = programs::aspen();
+    command.args(["--addr", &node.http().to_string(), "backup", "-"]);
     let failed = command.stdout(closed).output().unwrap();
     assert_eq!(failed.status.code(), Some(USAGE), "{failed:?}");
     assert_parts(&String::from_utf8_lossy(&failed.stderr), &["the backup is incomplete"]);
@@ -100,7 +101,7 @@ fn offline_commands_find_the_data_by_the_configuration_without_its_secrets() {
     ] {
         fs::write(dir.path().join("aspen.toml"), settings).unwrap();
         for name in ["verify", "repair", "recover"] {
-            let mut command = Command::new(env!("CARGO_BIN_EXE_aspen-node"));
+            let mut command = Command::new(programs::NODE);
             command.args([name, "--config", "aspen.toml"]).args(flags).current_dir(dir.path());
             let output = command.env_clear().envs(coverage_file()).output().unwrap();
             assert_eq!(output.status.code(), Some(code), "{name} with {settings}: {output:?}");

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 use super::{USAGE, assert_parts};
 use crate::support::node::{Node, coverage_file};
-use crate::support::{skipped, wait_until};
+use crate::support::{programs, skipped, wait_until};
 
 /// A node that requires a token, and a user with a shell.
 pub(super) struct User {
@@ -38,7 +38,7 @@ impl User {
     }
 
     fn shell(&self, line: &str) -> Output {
-        let programs = Path::new(env!("CARGO_BIN_EXE_aspen")).parent().unwrap();
+        let programs = Path::new(programs::ASPEN).parent().unwrap();
         let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap());
         let mut bash = Command::new("timeout");
         bash.args(["120", "bash", "-c", line]).current_dir(self.dir.path()).env_clear().envs(coverage_file());
@@ -92,8 +92,8 @@ fn suggested(text: &[u8], end: &str) -> String {
 
 /// Runs a command line that is rejected before anything is sent. Spaces separate the arguments.
 fn rejected(arguments: &str) -> Output {
-    let mut aspen = Command::new(env!("CARGO_BIN_EXE_aspen"));
-    aspen.args(arguments.split(' ')).env_clear().envs(coverage_file()).output().unwrap()
+    let mut aspen = programs::aspen();
+    aspen.args(arguments.split(' ')).output().unwrap()
 }
 
 #[test]
@@ -290,8 +290,8 @@ fn random_keys_in_a_hint_stay_text_in_every_shell() {
     let (mut script, mut expected) = (String::new(), String::new());
     for length in (1..=6).cycle().take(300) {
         let key: String = (0..length).map(|_| pieces.choose(&mut random).unwrap().as_str()).collect();
-        let mut aspen = Command::new(env!("CARGO_BIN_EXE_aspen"));
-        let hint = hint_in(&aspen.args(["rm", &key]).env_clear().envs(coverage_file()).output().unwrap());
+        let mut aspen = programs::aspen();
+        let hint = hint_in(&aspen.args(["rm", &key]).output().unwrap());
         if key.contains(['\t', '\n', '\u{202e}']) {
             assert_eq!(hint, "# aspen del UNPRINTABLE_TEXT");
             continue;
@@ -335,7 +335,7 @@ fn user_with_a_colon_logs_in_by_a_pipe() {
 
 #[test]
 fn help_lists_the_commands_own_options_first() {
-    let help = Command::new(env!("CARGO_BIN_EXE_aspen")).args(["export", "--help"]).output().unwrap().stdout;
+    let help = Command::new(programs::ASPEN).args(["export", "--help"]).output().unwrap().stdout;
     let help = String::from_utf8(help).unwrap();
     let (own, global) = help.split_once("Global options:").unwrap();
     assert!(own.contains("--stale") && !own.contains("--addr") && global.contains("--addr"), "{help}");

@@ -15,6 +15,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 use crate::support::node::{Node, free_tcp_port, free_udp_port};
+use crate::support::programs;
 use crate::support::tunnel::aspen;
 use crate::support::wait_until;
 
@@ -186,7 +187,7 @@ fn a_lock_is_held_until_each_process_of_an_interrupted_job_has_ended() {
 fn a_job_under_nohup_ignores_a_hangup() {
     let (dir, node) = serving_node();
     let mut nohup = Command::new("nohup");
-    nohup.arg(env!("CARGO_BIN_EXE_aspen")).env("XDG_STATE_HOME", dir.path());
+    nohup.arg(programs::ASPEN).env("XDG_STATE_HOME", dir.path());
     nohup.args([
         "--addr",
         &node.http().to_string(),

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use super::assert_parts;
 use super::etcd_habits::User;
-use crate::support::node::coverage_file;
+use crate::support::programs;
 
 #[test]
 fn failed_output_neither_hides_a_failure_nor_denies_a_write() {
@@ -28,8 +28,8 @@ fn failed_output_neither_hides_a_failure_nor_denies_a_write() {
 fn interrupted_write_says_that_its_outcome_is_unknown() {
     let unresponsive = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = unresponsive.local_addr().unwrap().to_string();
-    let mut aspen = Command::new(env!("CARGO_BIN_EXE_aspen"));
-    aspen.args(["--addr", &address, "lease", "revoke", "7"]).env_clear().envs(coverage_file());
+    let mut aspen = programs::aspen();
+    aspen.args(["--addr", &address, "lease", "revoke", "7"]);
     let child = aspen.stderr(Stdio::piped()).spawn().unwrap();
     let (mut request, _) = unresponsive.accept().unwrap();
     request.read_exact(&mut [0]).unwrap();

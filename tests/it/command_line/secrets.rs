@@ -6,9 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::support::node::coverage_file;
-
-const ASPEN: &str = env!("CARGO_BIN_EXE_aspen");
-const NODE: &str = env!("CARGO_BIN_EXE_aspen-node");
+use crate::support::programs::{ASPEN, NODE};
 
 fn error_of(program: &str, typed: &str, dir: &Path) -> String {
     let mut command = Command::new(program);

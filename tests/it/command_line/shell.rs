@@ -9,8 +9,8 @@ use rexpect::session::{PtySession, spawn_command};
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::support::node::{Node, coverage_file, free_tcp_port};
-use crate::support::{PATIENCE, wait_until};
+use crate::support::node::{Node, free_tcp_port};
+use crate::support::{PATIENCE, programs, wait_until};
 
 const CTRL_C: &str = "\x03";
 const CTRL_D: &str = "\x04";
@@ -34,11 +34,11 @@ impl Machine {
     }
 
     fn aspen(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_aspen"));
+        let mut command = programs::aspen();
         if !arguments.contains(&"--addr") {
             command.args(["--addr", &self.node.http().to_string()]);
         }
-        command.args(arguments).current_dir(self.home.path()).env_clear().envs(coverage_file());
+        command.args(arguments).current_dir(self.home.path());
         command
             .env("HOME", self.home.path())
             .env("TERM", "xterm")

@@ -3,7 +3,7 @@
 use super::etcd_habits::User;
 use super::{REFUSED, USAGE};
 use crate::support::cluster::Cluster;
-use crate::support::node::coverage_file;
+use crate::support::programs;
 
 const ANN: &str = "aspen --user ann --password-file password";
 
@@ -86,8 +86,8 @@ async fn status_and_doctor_report_an_outage_that_prevents_the_login() {
         node.kill();
     }
     for command in ["status", "doctor"] {
-        let mut aspen = std::process::Command::new(env!("CARGO_BIN_EXE_aspen"));
-        aspen.env_clear().envs(coverage_file()).env("ASPEN_USER", "ann").env("ASPEN_PASSWORD", "secret");
+        let mut aspen = programs::aspen();
+        aspen.env("ASPEN_USER", "ann").env("ASPEN_PASSWORD", "secret");
         let output = aspen.args(["--addr", &survivor.http().to_string(), command]).output().unwrap();
         let is_warned = String::from_utf8_lossy(&output.stderr).contains("runs without it");
         assert!(is_warned && !output.stdout.is_empty(), "{output:?}");

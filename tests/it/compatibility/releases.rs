@@ -27,6 +27,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::support::node::Node;
+use crate::support::programs;
 use crate::support::releases::{commit_of, fixture};
 
 /// The error code of gRPC for a compacted revision.
@@ -83,7 +84,7 @@ fn aspen(node: &Node, words: &[&str]) -> Value {
 }
 
 fn assert_verifies(dir: &Path) {
-    let mut verify = Command::new(env!("CARGO_BIN_EXE_aspen-node"));
+    let mut verify = Command::new(programs::NODE);
     let report = output_of(verify.args(["verify", "--json", "--data-dir"]).arg(dir));
     assert_eq!(serde_json::from_str::<Value>(&report).unwrap()["damage"], json!([]), "{report}");
 }
@@ -421,9 +422,8 @@ async fn the_offline_tools_recognize_a_data_directory_of_0_1_0() {
     let base = tempfile::tempdir().unwrap();
     let mut node = unpacked("0.1.0/data-dir-killed.tar.gz", base.path());
     let dir = node.dir.clone();
-    let tool = |words: &[&str]| {
-        output_of(Command::new(env!("CARGO_BIN_EXE_aspen-node")).args(words).arg("--data-dir").arg(&dir))
-    };
+    let tool =
+        |words: &[&str]| output_of(Command::new(programs::NODE).args(words).arg("--data-dir").arg(&dir));
     let files = || ["metadata.redb", "raft.redb", "state.redb"].map(|name| fs::read(dir.join(name)).unwrap());
     let before = files();
     for (name, end) in

@@ -11,6 +11,7 @@ use serde_json::json;
 use super::{cluster_id, temporary_directory, voters, wait_for_log};
 use crate::support::cluster::client_of;
 use crate::support::node::{Node, coverage_file, free_tcp_port};
+use crate::support::programs;
 use crate::support::wait_until;
 
 /// Exit codes of the command line: the key is not there, the cluster cannot be reached, or it refuses.
@@ -29,8 +30,8 @@ fn aspen_of(home: &Path, addresses: &[SocketAddr], arguments: &[&str]) -> Output
 
 fn command(addresses: &[SocketAddr], arguments: &[&str]) -> Command {
     let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_aspen"));
-    command.args(["--addr", &addresses.join(",")]).args(arguments).env_clear().envs(coverage_file());
+    let mut command = programs::aspen_at(addresses.join(","));
+    command.args(arguments);
     command
 }
 
@@ -145,7 +146,7 @@ fn new_nodes_that_wait_to_be_added_are_not_taken_for_a_sign_of_a_lost_directory(
 /// Makes a secret key, and returns its file.
 fn key_in(dir: &Path) -> String {
     let key = dir.join("key").to_str().expect("a temporary directory is named in UTF-8").to_owned();
-    let made = Command::new(env!("CARGO_BIN_EXE_aspen-node"))
+    let made = Command::new(programs::NODE)
         .args(["keygen", "--out", &key])
         .envs(coverage_file())
         .output()

@@ -1,10 +1,9 @@
 //! The leadership follows `leader_priority`.
 
-use std::process::Command;
-
 use super::{cluster, temporary_directory, wait_for_log};
 use crate::support::cluster::Cluster;
-use crate::support::node::{Node, coverage_file};
+use crate::support::node::Node;
+use crate::support::programs;
 use crate::support::wait_until;
 
 fn wait_for_leader(nodes: &[Node], id: u64) {
@@ -32,10 +31,8 @@ async fn the_leadership_leaves_priority_zero_and_returns_to_the_highest_priority
     three.nodes[0].put("kept", "across transfers");
 
     println!("phase: an operator's transfer to priority 0 is undone, and the command says so");
-    let output = Command::new(env!("CARGO_BIN_EXE_aspen"))
+    let output = programs::aspen()
         .args(["--addr", &three.nodes[1].http().to_string(), "member", "transfer-leader", "3"])
-        .env_clear()
-        .envs(coverage_file())
         .output()
         .unwrap();
     let note = String::from_utf8_lossy(&output.stderr);

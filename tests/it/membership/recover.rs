@@ -13,10 +13,10 @@ use bytes::Bytes;
 
 use crate::support::cluster::Cluster;
 use crate::support::node::Node;
-use crate::support::{eventually, wait_until};
+use crate::support::{eventually, programs, wait_until};
 
 pub(super) fn recover(dir: &Path, words: &[&str]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_aspen-node"));
+    let mut command = Command::new(programs::NODE);
     command.arg("recover").args(words).arg("--data-dir").arg(dir).output().expect("the node's binary runs")
 }
 

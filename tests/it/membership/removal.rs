@@ -1,6 +1,6 @@
 //! Members leave, are removed and are replaced, and a removed one disturbs nobody.
 
-use std::process::{Command, Output};
+use std::process::Output;
 
 use aspen_node::identity::Identity;
 use aspen_raft::consensus::start::LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES;
@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 
 use super::{cluster, ids, temporary_directory, voters, wait_for_log, wait_until_missed};
 use crate::support::cluster::Cluster;
-use crate::support::node::{Node, coverage_file, free_tcp_port};
+use crate::support::node::{Node, free_tcp_port};
+use crate::support::programs;
 use crate::support::wait_until;
 
 /// The command line client, on these nodes.
@@ -19,12 +20,7 @@ fn aspen(nodes: &[&Node], arguments: &[&str]) -> Output {
 }
 
 fn aspen_at(addresses: &str, arguments: &[&str]) -> Output {
-    let run = Command::new(env!("CARGO_BIN_EXE_aspen"))
-        .args(["--addr", addresses])
-        .args(arguments)
-        .env_clear()
-        .envs(coverage_file())
-        .output();
+    let run = programs::aspen_at(addresses).args(arguments).output();
     run.expect("the client runs")
 }
 

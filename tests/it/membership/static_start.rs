@@ -12,6 +12,7 @@ use serde_json::json;
 
 use super::{cluster, cluster_id, temporary_directory, voters, wait_for_log};
 use crate::support::node::{Node, free_udp_port};
+use crate::support::programs;
 use crate::support::wait_until;
 
 /// Nodes with keys and addresses made beforehand, as a configuration holds them.
@@ -337,7 +338,7 @@ fn no_list_stops_a_member_or_gives_a_vote_to_another_key() {
         reports(&nodes[0]);
         nodes[0].put("list", what);
     }
-    let mut check = std::process::Command::new(env!("CARGO_BIN_EXE_aspen-node"));
+    let mut check = std::process::Command::new(programs::NODE);
     check.args(["--check-config", "--config", &config, "--data-dir"]).arg(&nodes[0].dir);
     assert!(nodes[0].terminate().success());
     let checked = check.output().unwrap();

@@ -1,6 +1,5 @@
 //! The leadership moves on demand, and before a leader stops.
 
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -12,8 +11,8 @@ use serde_json::{Value as Json, json};
 
 use super::{cluster, voters, wait_for_log, wait_until_missed};
 use crate::support::cluster::Cluster;
-use crate::support::node::{Node, coverage_file};
-use crate::support::{eventually, wait_until};
+use crate::support::node::Node;
+use crate::support::{eventually, programs, wait_until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_leadership_goes_to_whom_it_is_handed_and_to_nobody_who_cannot_take_it() {
@@ -31,10 +30,8 @@ async fn the_leadership_goes_to_whom_it_is_handed_and_to_nobody_who_cannot_take_
             wait_for_log(node, &[&format!("node {to} leads in term {term}")]);
         }
         wait_until("a follower lists how far each member has got", || {
-            let listed = Command::new(env!("CARGO_BIN_EXE_aspen"))
+            let listed = programs::aspen()
                 .args(["--addr", &through.http().to_string(), "--json", "member", "list"])
-                .env_clear()
-                .envs(coverage_file())
                 .output()
                 .expect("the client's binary starts");
             let listed: Json = serde_json::from_slice(&listed.stdout).expect("members are listed in JSON");

@@ -10,14 +10,14 @@ use serde_json::{Value, json};
 
 use crate::support::cluster::Cluster;
 use crate::support::disk::Disk;
-use crate::support::node::{Node, coverage_file, free_tcp_port};
+use crate::support::node::{Node, free_tcp_port};
+use crate::support::programs;
 use crate::support::tunnel::aspen;
 use crate::support::wait_until;
 use crate::support::writers::Load;
 
 fn doctor(node: &Node, flags: &[&str]) -> (i32, String) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_aspen"));
-    command.env_clear().envs(coverage_file());
+    let mut command = programs::aspen();
     let output = command.args(["--addr", &node.http().to_string(), "doctor"]).args(flags).output().unwrap();
     eprint!("{}", String::from_utf8_lossy(&output.stderr));
     (output.status.code().unwrap(), String::from_utf8(output.stdout).unwrap())

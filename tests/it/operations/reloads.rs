@@ -9,6 +9,7 @@ use serde_json::json;
 
 use crate::support::cluster::Cluster;
 use crate::support::node::Node;
+use crate::support::programs;
 use crate::support::tunnel::aspen;
 use crate::support::wait_until;
 
@@ -113,7 +114,7 @@ fn missing_password_stops_no_node_and_changes_no_user() {
     assert!(logs_in(&node, "ann") && !logs_in(&node, "bob"));
 
     println!("phase: the check only warns");
-    let mut check = Command::new(env!("CARGO_BIN_EXE_aspen-node"));
+    let mut check = Command::new(programs::NODE);
     check.args(["--check-config", "--config"]).arg(node.dir.with_extension("toml"));
     let checked = check.arg("--data-dir").arg(&node.dir).output().unwrap();
     let warns = String::from_utf8_lossy(&checked.stderr).contains("the user bob is skipped");

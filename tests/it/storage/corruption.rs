@@ -10,7 +10,7 @@ use std::slice;
 
 use crate::support::cluster::Cluster;
 use crate::support::node::Node;
-use crate::support::{eventually, noise, skipped, wait_until};
+use crate::support::{eventually, noise, programs, skipped, wait_until};
 
 /// The file that holds the log, as long as it is short.
 const LOG: &str = "raft-log/1.segment";
@@ -19,7 +19,7 @@ const LOG: &str = "raft-log/1.segment";
 const BLOCK_BYTES: usize = 4096;
 
 fn aspen_node(words: &[&str], dir: &Path) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_aspen-node"));
+    let mut command = Command::new(programs::NODE);
     command.args(words).arg("--data-dir").arg(dir).output().expect("the node's binary runs")
 }
 

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use crate::support::node::Node;
 use crate::support::tunnel::keygen;
-use crate::support::{noise, preload, wait_until};
+use crate::support::{noise, preload, programs, wait_until};
 
 fn library(dir: &Path) -> String {
     preload::build(dir, include_str!("file_systems/faults.c"), &[]).display().to_string()
@@ -104,7 +104,7 @@ fn fixed_modes_refuse_the_first_start_until_key_and_socket_are_elsewhere() {
 #[test]
 fn directory_on_nfs_is_verified_only_while_its_node_is_stopped() {
     let dir = tempfile::tempdir().unwrap();
-    let mut verify = Command::new(env!("CARGO_BIN_EXE_aspen-node"));
+    let mut verify = Command::new(programs::NODE);
     verify.env("LD_PRELOAD", library(dir.path())).env("FAULT", "nfs-locks");
     let mut node = node_with("nfs-locks", dir.path());
     verify.args(["verify", "--data-dir"]).arg(&node.dir);

@@ -11,7 +11,7 @@ use aspen_transport::ticket::node::NodeTicket;
 use serde_json::{Value, json};
 
 use crate::support::node::Node;
-use crate::support::{noise, wait_until};
+use crate::support::{noise, programs, wait_until};
 
 const FORGOTTEN: &str = "has lost its log and its votes";
 
@@ -60,7 +60,7 @@ fn assert_start_is_refused(node: &mut Node, code: i32, reason: &str) {
 
 fn assert_offline_tools_explain(node: &Node) {
     for tool in [&["verify"][..], &["repair"], &["recover", "--yes"]] {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_aspen-node"));
+        let mut command = Command::new(programs::NODE);
         let output = command.args(tool).arg("--data-dir").arg(&node.dir).output().unwrap();
         let said = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.code() == Some(2) && said.contains("storage = \"memory\""), "{tool:?}: {said}");

@@ -15,6 +15,7 @@ use aspen_transport::ticket::node::NodeTicket;
 use super::PATIENCE;
 use super::hosts::Door;
 pub use super::ports::{free_tcp_port, free_udp_port};
+use crate::support::programs;
 
 /// One node: its data directory, and its process while it runs.
 pub struct Node {
@@ -174,7 +175,7 @@ impl Node {
         let is_given = |name: &str| self.flags.iter().any(|flag| flag == name);
         let is_left_out = |name: &str| is_given(name) || (name == "--node-id" && !self.is_named);
         let defaults = defaults.into_iter().filter(|(name, _)| !is_left_out(name));
-        let program = self.program.as_deref().unwrap_or(Path::new(env!("CARGO_BIN_EXE_aspen-node")));
+        let program = self.program.as_deref().unwrap_or(Path::new(programs::NODE));
         let mut words = self.launcher.iter().map(OsStr::new).chain([program.as_os_str()]);
         let child = Command::new(words.next().expect("the node's binary is the last word"))
             .args(words)

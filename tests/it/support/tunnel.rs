@@ -10,6 +10,7 @@ use iroh::{Endpoint, EndpointAddr, EndpointId, SecretKey};
 
 use super::node::{Node, free_tcp_port};
 use super::wait_until;
+use crate::support::programs;
 
 /// A running `aspen connect`, which is killed when this is dropped.
 pub struct Tunnel {
@@ -21,7 +22,7 @@ pub struct Tunnel {
 
 /// `aspen` for a user with this home.
 pub fn aspen(home: &Path) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_aspen"));
+    let mut command = Command::new(programs::ASPEN);
     command.env("XDG_STATE_HOME", home);
     command
 }

@@ -15,7 +15,7 @@ use tokio_rustls::rustls::{ServerConfig, ServerConnection};
 use super::{Authority, VALID, answers, chains, join, start, write_secret};
 use crate::support::etcd::Etcd;
 use crate::support::node::Node;
-use crate::support::{PATIENCE, wait_until};
+use crate::support::{PATIENCE, programs, wait_until};
 
 const ETCDCTL_TIMEOUTS: &str = "--dial-timeout=30s --command-timeout=30s";
 
@@ -138,7 +138,7 @@ fn aspen_trusts_the_nodes_and_stores_that_etcdctl_trusts() {
             "--addr URL status",
             "backup --list s3://backups/ --s3-endpoint URL --s3-ca-cert FILE",
         ] {
-            let is_trusted = trusts(dir, &name, env!("CARGO_BIN_EXE_aspen"), arguments);
+            let is_trusted = trusts(dir, &name, programs::ASPEN, arguments);
             assert_eq!(is_trusted, expected.aspen.of_server, "aspen {arguments}, {name}");
         }
     }

@@ -13,6 +13,7 @@ use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore};
 use super::{Authority, VALID, signed, start, write_secret};
 use crate::support::http::connect;
 use crate::support::node::{Node, free_tcp_port, free_udp_port};
+use crate::support::programs;
 use crate::support::wait_until;
 
 /// A node whose settings are in `aspen.toml`. Its certificate names `localhost`, but not the address on which it listens.
@@ -39,7 +40,7 @@ fn secured(dir: &Path, more: &str) -> Node {
 }
 
 pub(super) fn shell(dir: &Path, line: &str) -> Output {
-    let programs = Path::new(env!("CARGO_BIN_EXE_aspen")).parent().unwrap();
+    let programs = Path::new(programs::ASPEN).parent().unwrap();
     let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap());
     let mut shell = Command::new("sh");
     shell.args(["-c", line]).current_dir(dir).env("PATH", path).env("XDG_STATE_HOME", dir).output().unwrap()

@@ -11,6 +11,7 @@ use serde_json::json;
 use super::stores::{Store, start};
 use super::{Follower, Site, keys, put};
 use crate::support::cluster::Cluster;
+use crate::support::programs;
 use crate::support::wait_until;
 
 /// Returns the names of a chain of 240 changes on a day of January 2020, for the cluster of the chain `like`.
@@ -155,7 +156,7 @@ async fn daily_service_keeps_a_week_of_three_members_unless_a_count_is_set() {
     let units = Path::new(env!("CARGO_MANIFEST_DIR")).join("nixos/units");
     let unit = fs::read_to_string(units.join("aspen-backup.service")).unwrap();
     let default = unit.lines().find_map(|line| line.strip_prefix("Environment=BACKUP_KEEP=")).unwrap();
-    let binaries = Path::new(env!("CARGO_BIN_EXE_aspen")).parent().unwrap();
+    let binaries = Path::new(programs::ASPEN).parent().unwrap();
     for (keep, count, oldest) in [(default, 11, "01-14T00-03"), ("7", 7, "01-18T00-02")] {
         let mut service = Command::new("sh");
         service

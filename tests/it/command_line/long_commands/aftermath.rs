@@ -10,6 +10,7 @@ use super::*;
 use crate::command_line::assert_parts;
 use crate::support::cluster::Cluster;
 use crate::support::let_pass;
+use crate::support::programs;
 use crate::support::tunnel::Tunnel;
 
 const SYNC: [&str; 7] = ["watch", "key", "--sync", "--", "sh", "-c", "echo $ASPEN_EVENT $ASPEN_VALUE"];
@@ -47,7 +48,7 @@ async fn commands_exit_after_a_recovery_although_other_addresses_are_dead() {
     println!("phase: two of three are lost, and the third is recovered");
     cluster.nodes.iter_mut().for_each(Node::kill);
     let survivor = &mut cluster.nodes[0];
-    let mut recover = Command::new(env!("CARGO_BIN_EXE_aspen-node"));
+    let mut recover = Command::new(programs::NODE);
     let recovered = recover.args(["recover", "--yes", "--data-dir"]).arg(&survivor.dir).output().unwrap();
     assert!(recovered.status.success(), "{recovered:?}");
     survivor.start_serving();

@@ -11,7 +11,7 @@ use rustix::process::{geteuid, kill_process_group};
 
 use super::*;
 use crate::command_line::{assert_parts, refusal};
-use crate::support::{PATIENCE, let_pass, skipped};
+use crate::support::{PATIENCE, let_pass, programs, skipped};
 
 /// A job whose step has a process group of its own, and prints its ID.
 const UNDER_TIMEOUT: [&str; 6] = ["--", "timeout", "300", "sh", "-c", "echo $$; exec sleep 300"];
@@ -193,12 +193,7 @@ fn a_step_of_another_user_is_reported_and_not_called_stopped() {
     // Without the capability, root may signal only its own processes.
     let start = |arguments: &[&str]| {
         let mut command = Command::new("setpriv");
-        command.args([
-            "--bounding-set=-kill",
-            env!("CARGO_BIN_EXE_aspen"),
-            "--addr",
-            &node.http().to_string(),
-        ]);
+        command.args(["--bounding-set=-kill", programs::ASPEN, "--addr", &node.http().to_string()]);
         command.args(arguments).args([
             "--",
             "sh",

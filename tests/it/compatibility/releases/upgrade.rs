@@ -14,6 +14,7 @@ use super::{
 };
 use crate::support::eventually;
 use crate::support::node::Node;
+use crate::support::programs;
 
 /// The log is not purged, so the new member applies all old entries.
 #[tokio::test(flavor = "multi_thread")]
@@ -79,7 +80,7 @@ async fn the_downgrade_window_outlasts_a_restart_and_ends_with_one_audit_record(
     let mut node = unpacked("0.1.2/data-dir.tar.gz", base.path());
     node.start_serving();
     eventually("the window is open", async || node.status().await.upgrade.is_some()).await;
-    let mut status = Command::new(env!("CARGO_BIN_EXE_aspen"));
+    let mut status = Command::new(programs::ASPEN);
     let status = output_of(status.env_clear().args(["--addr", &node.http().to_string(), "status"]));
     assert!(status.contains("version 3 is possible until 2") && status.contains("by list"), "{status}");
     let elapsed_ms = |node: &Node| {

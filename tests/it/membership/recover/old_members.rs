@@ -11,7 +11,7 @@ use super::{assert_says, key, recover};
 use crate::support::cluster::Cluster;
 use crate::support::node::{Node, free_tcp_port};
 use crate::support::tunnel::keygen;
-use crate::support::{eventually, wait_until};
+use crate::support::{eventually, programs, wait_until};
 
 const STOPPED: &str = "has stopped serving and keeps its data";
 
@@ -76,7 +76,7 @@ async fn an_old_majority_that_cannot_dial_the_recovered_node_stops_until_it_is_r
 
     println!("one command keeps the old cluster");
     old[0].kill();
-    let mut resume = Command::new(env!("CARGO_BIN_EXE_aspen-node"));
+    let mut resume = Command::new(programs::NODE);
     resume.args(["resume", "--data-dir"]).arg(&old[0].dir);
     assert_says(&resume.output().unwrap(), 0, &["This node keeps cluster"]);
     assert_says(&resume.output().unwrap(), 0, &["nothing to resume"]);

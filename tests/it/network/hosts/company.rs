@@ -13,7 +13,7 @@ use super::many_addresses::{column, sh};
 use crate::support::cluster::Cluster;
 use crate::support::hosts::{Host, Hosts};
 use crate::support::node::Node;
-use crate::support::{eventually, wait_until};
+use crate::support::{eventually, programs, wait_until};
 
 fn ip(host: &Host, words: &str) {
     assert!(host.within(|| Command::new("ip").args(words.split(' ')).status()).unwrap().success());
@@ -21,7 +21,7 @@ fn ip(host: &Host, words: &str) {
 
 /// Returns whether the command succeeded, and all its output.
 fn aspen(host: &Host, words: &str, variables: &[(&str, &str)]) -> (bool, String) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_aspen"));
+    let mut command = Command::new(programs::ASPEN);
     command.args(words.split(' ')).env_clear().envs(variables.iter().copied());
     let output = host.within(|| command.output()).unwrap();
     (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::support::node::Node;
+use crate::support::programs;
 use crate::support::tunnel::aspen;
 use crate::support::wait_until;
 
@@ -151,7 +152,7 @@ fn a_program_that_has_replaced_the_node_starts_with_no_blocked_signal() {
     // A hard link needs the file system of the build.
     let programs = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let [program, other] = ["aspen-node", "other"].map(|name| programs.path().join(name));
-    std::fs::hard_link(env!("CARGO_BIN_EXE_aspen-node"), &program).unwrap();
+    std::fs::hard_link(programs::NODE, &program).unwrap();
     std::fs::write(&other, "#!/bin/sh\nexec grep SigBlk /proc/self/status\n").unwrap();
     std::fs::set_permissions(&other, program.metadata().unwrap().permissions()).unwrap();
 

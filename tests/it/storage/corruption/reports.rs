@@ -14,6 +14,7 @@ use crate::support::cluster::Cluster;
 use crate::support::eventually;
 use crate::support::http::connect;
 use crate::support::node::Node;
+use crate::support::programs;
 use crate::support::releases::fixture;
 
 /// The commands that were run on one data directory, with their output and exit codes.
@@ -29,7 +30,7 @@ impl Transcript {
 
     fn run(mut self, commands: &[&str]) -> Self {
         let other_build = std::env::var_os("ASPEN_BINARIES").map(|dir| Path::new(&dir).join("aspen-node"));
-        let program = other_build.unwrap_or_else(|| env!("CARGO_BIN_EXE_aspen-node").into());
+        let program = other_build.unwrap_or_else(|| programs::NODE.into());
         for words in commands {
             let mut command = Command::new(&program);
             let output = command.args(words.split(' ')).arg("--data-dir").arg(&self.dir).output().unwrap();
@@ -109,7 +110,7 @@ fn the_repair_command_in_a_startup_error_works_in_another_directory() {
 
     let log = node.last_log();
     let command = log.split('`').find(|part| part.starts_with("aspen-node repair")).expect(&log);
-    let programs = Path::new(env!("CARGO_BIN_EXE_aspen-node")).parent().unwrap();
+    let programs = Path::new(programs::NODE).parent().unwrap();
     let mut shell = Command::new("/bin/sh");
     let output = shell.args(["-c", command]).env("PATH", programs).current_dir("/").output().unwrap();
     assert!(output.status.success(), "{command}: {}", text(&output));
