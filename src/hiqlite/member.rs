@@ -38,7 +38,6 @@ pub enum MemberError {
         dir.display()
     )]
     Another {
-        /// The directory.
         dir: PathBuf,
         /// The node ID and addresses that are stored in the directory.
         found: String,

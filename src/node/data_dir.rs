@@ -64,23 +64,16 @@ pub struct DataDir {
 pub enum DataDirError {
     /// The directory does not exist.
     #[error("data_dir {} does not exist", path.display())]
-    Missing {
-        /// The path.
-        path: PathBuf,
-    },
+    Missing { path: PathBuf },
     /// The path is not a directory.
     #[error("data_dir {} is not a directory. Set data_dir to a directory", path.display())]
-    NotADirectory {
-        /// The path.
-        path: PathBuf,
-    },
+    NotADirectory { path: PathBuf },
     /// The directory holds files, but no Aspen data.
     #[error(
         "data_dir {} contains '{found}' and no Aspen data, so it was not touched. Set data_dir to an empty or new directory",
         path.display()
     )]
     Foreign {
-        /// The directory.
         path: PathBuf,
         /// The name of one of the files that were found in it.
         found: String,
@@ -92,7 +85,6 @@ pub enum DataDirError {
         process(*pid)
     )]
     InUse {
-        /// The directory.
         path: PathBuf,
         /// The ID of the process that holds the lock, if it is known.
         pid: Option<u32>,
@@ -124,11 +116,9 @@ pub enum DataDirError {
         path.display()
     )]
     CannotSwitchUser {
-        /// The directory.
         path: PathBuf,
         /// The user ID of the directory's owner.
         uid: u32,
-        /// The cause.
         source: io::Error,
     },
     /// The command runs as root on a directory that root owns, but that other users can write to. This is unsafe, because they
@@ -137,35 +127,25 @@ pub enum DataDirError {
         "data_dir {} belongs to root, but other users can write to it. Run `chmod go-w {}`, then check it for files that others created. If its file system has fixed modes, run this command as another user",
         path.display(), aspen_store::suggest::quoted(path)
     )]
-    WritableByOthers {
-        /// The directory.
-        path: PathBuf,
-    },
+    WritableByOthers { path: PathBuf },
     /// The directory has disappeared while the node was running.
     #[error(
         "data_dir {} was removed, replaced or unmounted while the node was running, so further writes would be lost. Put the directory back before you restart the node. If it is lost and the settings list the members, just start the node, and it joins again. Otherwise run `aspen member remove ID` and `aspen ticket new` on another member, then start this node on an empty directory with `--join TICKET`",
         path.display()
     )]
-    Gone {
-        /// The path.
-        path: PathBuf,
-    },
+    Gone { path: PathBuf },
     /// The node that uses this directory last ran with `storage = "memory"`, so the directory has no data to verify, repair or
     /// recover.
     #[error(
         "the node that uses {} was last started with storage = \"memory\", so there is nothing to verify, repair or recover: its keys, log and votes are lost when it exits. If it is still running, `aspen backup FILE` saves its keys",
         path.display()
     )]
-    InMemory {
-        /// The directory.
-        path: PathBuf,
-    },
+    InMemory { path: PathBuf },
     /// Any other I/O error.
     #[error("cannot use {}: {source}", path.display())]
     Io {
         /// The path on which the operation failed.
         path: PathBuf,
-        /// The cause.
         source: io::Error,
     },
 }

@@ -54,7 +54,6 @@ pub enum NodeError {
     /// The file named by `join_ticket_file` does not contain a valid join ticket.
     #[error("the join ticket in join_ticket_file {} cannot be used: {source}", path.display())]
     JoinTicketText {
-        /// The file.
         path: PathBuf,
         /// What is wrong with its text.
         source: ParseJoinTicketError,
@@ -103,7 +102,6 @@ pub enum NodeError {
         "cannot listen on the HTTP address {addr}: {source}; {}", bind_advice(addr, source.kind(), "--http-addr")
     )]
     Http {
-        /// The address.
         addr: SocketAddr,
         /// The error of the system.
         source: std::io::Error,
@@ -111,7 +109,6 @@ pub enum NodeError {
     /// The node cannot listen on one of the addresses in `extra_http_addrs`.
     #[error("cannot listen on the HTTP address {addr}: {source}; {}", bind_advice(addr, source.kind(), "--extra-http-addrs"))]
     ExtraHttp {
-        /// The address.
         addr: SocketAddr,
         /// The error of the system.
         source: std::io::Error,
@@ -121,7 +118,6 @@ pub enum NodeError {
     UnixSocket {
         /// The socket's path.
         path: PathBuf,
-        /// The cause.
         source: aspen_access::unix_socket::SocketError,
     },
     /// The node cannot listen on the address for probes and metrics.
@@ -129,7 +125,6 @@ pub enum NodeError {
         "cannot listen on the metrics address {addr}: {source}; {}", bind_advice(addr, source.kind(), "--metrics-addr")
     )]
     Metrics {
-        /// The address.
         addr: SocketAddr,
         /// The error of the system.
         source: std::io::Error,
@@ -139,7 +134,6 @@ pub enum NodeError {
         "cannot listen on the relay address {addr}: {source}; {}", bind_advice(addr, source.kind(), "--serve-relay")
     )]
     Relay {
-        /// The address.
         addr: SocketAddr,
         /// The error of the system.
         source: std::io::Error,
@@ -160,7 +154,6 @@ pub enum NodeError {
         path.display(), what_to_do(disk::parent(path))
     )]
     MetadataMissing {
-        /// The file.
         path: PathBuf,
         /// What the directory still holds: the log or the state.
         holds: &'static str,

@@ -59,7 +59,6 @@ pub enum TelemetryError {
     /// The filter is invalid.
     #[error("invalid log filter '{filter}': {source}")]
     Filter {
-        /// The filter.
         filter: String,
         /// Why the filter cannot be parsed.
         source: ParseError,

@@ -49,7 +49,6 @@ pub enum OfflineError {
         dir.display(), pid.map_or(String::new(), |pid| format!(" as process {pid}"))
     )]
     Running {
-        /// The directory.
         dir: PathBuf,
         /// The node's process ID, if it is known.
         pid: Option<u32>,
@@ -59,44 +58,19 @@ pub enum OfflineError {
     DataDir(DataDirError),
     /// The directory cannot be checked.
     #[error("{}: {source}", dir.display())]
-    Verify {
-        /// The directory.
-        dir: PathBuf,
-        /// The cause.
-        source: Box<VerifyError>,
-    },
+    Verify { dir: PathBuf, source: Box<VerifyError> },
     /// The repair failed partway.
     #[error("{}: {source}", dir.display())]
-    Repair {
-        /// The directory.
-        dir: PathBuf,
-        /// The cause.
-        source: Box<RepairError>,
-    },
+    Repair { dir: PathBuf, source: Box<RepairError> },
     /// The data directory has an earlier release's format, and migrating it failed.
     #[error("{}: {source}", dir.display())]
-    Migration {
-        /// The directory.
-        dir: PathBuf,
-        /// The cause.
-        source: Box<MigrationError>,
-    },
+    Migration { dir: PathBuf, source: Box<MigrationError> },
     /// The file that records recoveries (`aspen-node recover`) of this node's cluster could not be read or written.
     #[error("cannot update {}: {source}. Check the disk, then run this command again", dir.join(RECORD_FILE).display())]
-    Record {
-        /// The directory.
-        dir: PathBuf,
-        /// The cause.
-        source: std::io::Error,
-    },
+    Record { dir: PathBuf, source: std::io::Error },
     /// The recovery was refused or failed.
     #[error("{}: {source}", dir.display())]
-    Recover {
-        /// The directory.
-        dir: PathBuf,
-        /// The cause.
-        source: Box<RecoverError>,
-    },
+    Recover { dir: PathBuf, source: Box<RecoverError> },
 }
 
 impl OfflineError {

@@ -98,7 +98,6 @@ pub enum StorageError {
     /// A newer Aspen wrote the state.
     #[error("{}: {source}", path.display())]
     Newer {
-        /// The file.
         path: PathBuf,
         /// The error that names the file's format.
         source: mvcc::error::StateError,
@@ -109,7 +108,6 @@ pub enum StorageError {
         path.display(), files::corruption::what_to_do(files::disk::parent(path))
     )]
     Content {
-        /// The file.
         path: PathBuf,
         /// What is wrong.
         source: mvcc::error::StateError,

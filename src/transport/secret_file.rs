@@ -50,17 +50,13 @@ pub enum SecretFileError {
     /// An I/O error occurred while the file was opened or read.
     #[error("cannot read the secret file {}: {source}. Check the path and its owner", path.display())]
     Read {
-        /// The file.
         path: PathBuf,
         /// The I/O error.
         source: io::Error,
     },
     /// The path names a directory, a pipe or a device, and not a regular file.
     #[error("the secret file {} is not a regular file", path.display())]
-    NotAFile {
-        /// The path.
-        path: PathBuf,
-    },
+    NotAFile { path: PathBuf },
     /// The file's mode grants access to its group or to other users.
     #[error(
         "the secret file {} can be read by others (mode {mode:04o}), so the secret may have leaked. Run \
@@ -70,37 +66,26 @@ pub enum SecretFileError {
         aspen_store::suggest::quoted(path)
     )]
     Exposed {
-        /// The file.
         path: PathBuf,
         /// Its permissions.
         mode: u32,
     },
     /// The file is larger than `SECRET_FILE_MAX_BYTES`.
     #[error("the secret file {} is larger than {SECRET_FILE_MAX_BYTES} bytes. Check that the path names the right file", path.display())]
-    TooLong {
-        /// The file.
-        path: PathBuf,
-    },
+    TooLong { path: PathBuf },
     /// The file's contents cannot be decoded as text.
     #[error("cannot read the secret file {}: {source}", path.display())]
     Encoding {
-        /// The file.
         path: PathBuf,
         /// Why decoding failed.
         source: EncodingError,
     },
     /// The file has only comments: all of its lines begin with `#`.
     #[error("the secret file {} has only comments. Write the secret on a line that does not begin with '#'", path.display())]
-    OnlyComments {
-        /// The file.
-        path: PathBuf,
-    },
+    OnlyComments { path: PathBuf },
     /// The file is empty, or has only white space.
     #[error("the secret file {} is empty. Write the secret into it", path.display())]
-    Empty {
-        /// The file.
-        path: PathBuf,
-    },
+    Empty { path: PathBuf },
 }
 
 /// Reads the secret in the file at `path`, skipping comments and empty lines. Only the file's owner may have access to it,

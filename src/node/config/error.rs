@@ -47,24 +47,13 @@ impl fmt::Display for Origin {
 pub enum ConfigError {
     /// The file cannot be read.
     #[error("cannot read the configuration file {}: {source}. Check the path and its permissions", path.display())]
-    ReadFile {
-        /// The file.
-        path: PathBuf,
-        /// The cause.
-        source: io::Error,
-    },
+    ReadFile { path: PathBuf, source: io::Error },
     /// The configuration file's bytes cannot be decoded as text.
     #[error("cannot read the configuration file {}: {source}", path.display())]
-    Encoding {
-        /// The file.
-        path: PathBuf,
-        /// The cause.
-        source: io::Error,
-    },
+    Encoding { path: PathBuf, source: io::Error },
     /// The file is not valid TOML, and the line with the error has a non-ASCII character that looks like an ASCII one.
     #[error("the configuration file {} is not valid TOML: line {line} has {found}.\n{source}", path.display())]
     Lookalike {
-        /// The file.
         path: PathBuf,
         /// The line, from 1.
         line: usize,
@@ -80,7 +69,6 @@ pub enum ConfigError {
         ByteSize(*max_bytes)
     )]
     FileTooLong {
-        /// The file.
         path: PathBuf,
         /// The size limit.
         max_bytes: u64,
@@ -88,7 +76,6 @@ pub enum ConfigError {
     /// The file is not valid TOML.
     #[error("the configuration file {} is not valid TOML: {source}", path.display())]
     SyntaxFile {
-        /// The file.
         path: PathBuf,
         /// The parser's error, with the position and the cause.
         source: toml::de::Error,
@@ -98,10 +85,7 @@ pub enum ConfigError {
         "{} looks like a configuration file of etcd, which Aspen does not read: write the settings as TOML, or pass them as flags (docs/etcd.md)",
         path.display()
     )]
-    EtcdFile {
-        /// The file.
-        path: PathBuf,
-    },
+    EtcdFile { path: PathBuf },
     /// One of the etcd-compatible flags that were given contradicts the node's other settings.
     #[error("{0}")]
     EtcdFlags(&'static str),
@@ -132,7 +116,6 @@ pub enum ConfigError {
         path.display()
     )]
     ClusterSecretUnfit {
-        /// The file.
         path: PathBuf,
         /// What a secret must look like.
         source: InvalidClusterSecret,
@@ -159,7 +142,6 @@ pub enum ConfigError {
         key: String,
         /// The TOML table below whose heading the setting was written.
         table: String,
-        /// The file.
         path: PathBuf,
     },
     /// A key that belongs in a TOML table was written outside of that table.
@@ -169,13 +151,11 @@ pub enum ConfigError {
         key: &'static str,
         /// The table that the key belongs in.
         table: &'static str,
-        /// The file.
         path: PathBuf,
     },
     /// A setting's value is invalid: it has the wrong type, is out of range, or conflicts with another setting.
     #[error("{key} = {value}, set by {origin}, is invalid: {reason}. Allowed: {allowed}")]
     BadValue {
-        /// The key.
         key: &'static str,
         /// The invalid value, shortened for display.
         value: String,
@@ -191,7 +171,6 @@ pub enum ConfigError {
         "'{table}', set by {origin}, must be a table. Write [{table}] on its own line, and its keys below it"
     )]
     NotATable {
-        /// The table.
         table: String,
         /// Where the value was set.
         origin: Origin,
@@ -229,7 +208,6 @@ pub enum ConfigError {
     /// A user's password file that cannot be read.
     #[error("the password_file of the user {user} cannot be used: {source}")]
     PasswordFile {
-        /// The user.
         user: String,
         /// What is wrong with the file.
         source: SecretFileError,
@@ -237,9 +215,7 @@ pub enum ConfigError {
     /// A password file whose text is not a valid password.
     #[error("the password_file {} of the user {user} cannot be used: {source}", path.display())]
     Password {
-        /// The user.
         user: String,
-        /// The file.
         path: PathBuf,
         /// Why the file's text is not a valid password.
         source: aspen_access::declared::PasswordError,
@@ -247,7 +223,6 @@ pub enum ConfigError {
     /// A line has a TOML syntax error. The error does not quote the line, because it may contain a password.
     #[error("line {line} of {} is not valid TOML: {reason}. It is not shown, because it may have a password, which belongs in a password_file", path.display())]
     PasswordLine {
-        /// The file.
         path: PathBuf,
         /// The line, from 1.
         line: usize,
@@ -263,7 +238,6 @@ pub enum ConfigError {
         path.display()
     )]
     TokenNotVisible {
-        /// The file.
         path: PathBuf,
         /// Where the file's path was set.
         origin: Origin,
@@ -304,7 +278,6 @@ pub enum ConfigError {
     HiqliteSecretUnfit {
         /// The setting that names the file.
         key: &'static str,
-        /// The file.
         path: PathBuf,
     },
 }

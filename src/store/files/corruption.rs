@@ -72,7 +72,6 @@ pub enum FaultLocation {
     /// A row of a table.
     #[display(", table '{table}', key \"{key}\",")]
     Row {
-        /// The table.
         table: String,
         /// The row's key. Bytes that are not printable ASCII are escaped.
         key: String,

@@ -30,24 +30,19 @@ pub enum OpenDatabaseError {
     /// A file operation failed.
     #[error("cannot open {}: {source}. Check that the directory exists, is writable for this user, and has free space", path.display())]
     Io {
-        /// The file.
         path: PathBuf,
         /// The operating system's error.
         source: io::Error,
     },
     /// Another process holds the lock.
     #[error("{} is in use by another process. Stop that process, or give this node another data directory", path.display())]
-    InUse {
-        /// The file.
-        path: PathBuf,
-    },
+    InUse { path: PathBuf },
     /// The file is corrupt, truncated, or not an Aspen database.
     #[error(
         "{} cannot be read: {problem}. It is corrupt, or not an Aspen file. {}",
         path.display(), what_to_do(disk::parent(path))
     )]
     Damaged {
-        /// The file.
         path: PathBuf,
         /// What is wrong.
         problem: String,

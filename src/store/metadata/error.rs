@@ -22,7 +22,6 @@ pub enum MetadataError {
         if source.problem.is_corruption() { format!(". {}", what_to_do(disk::parent(path))) } else { String::new() }
     )]
     Record {
-        /// The file.
         path: PathBuf,
         /// What is wrong.
         source: DecodeRecordError,
@@ -33,7 +32,6 @@ pub enum MetadataError {
         path.display(), what_to_do(disk::parent(path))
     )]
     Missing {
-        /// The file.
         path: PathBuf,
         /// The value's key.
         key: &'static str,
@@ -43,7 +41,6 @@ pub enum MetadataError {
         "the data directory of {} has format {found}, but this build reads only formats up to {FORMAT}. Start the node with the Aspen version that wrote it, or a newer one", path.display()
     )]
     NewerFormat {
-        /// The file.
         path: PathBuf,
         /// The directory's format.
         found: u32,

@@ -44,7 +44,6 @@ pub enum RepairError {
     Io {
         /// The operation that failed.
         action: &'static str,
-        /// The file.
         path: PathBuf,
         /// Why it failed.
         source: io::Error,

@@ -77,7 +77,6 @@ pub enum BindError {
     /// The socket address cannot be used.
     #[error("the UDP address {addr} cannot be used for iroh: {reason}; {}", bind_advice(addr, *kind, "--iroh-addr"))]
     Socket {
-        /// The address.
         addr: SocketAddr,
         /// The error message from the attempt to bind the address.
         reason: String,

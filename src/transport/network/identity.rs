@@ -38,23 +38,16 @@ pub enum IdentityError {
         "the secret key file {} does not hold a valid secret key (64 hex digits). Restore it from a backup. A new key from `aspen-node keygen --out FILE` makes this a different node",
         path.display()
     )]
-    NotAKey {
-        /// The file.
-        path: PathBuf,
-    },
+    NotAKey { path: PathBuf },
     /// The file for a new key already exists.
     #[error("{} already exists and was not overwritten. Move it away, or choose another path", path.display())]
-    Exists {
-        /// The file.
-        path: PathBuf,
-    },
+    Exists { path: PathBuf },
     /// The directory's file system ignores private permissions, so other users could read a new key.
     #[error(
         "cannot keep a secret key in {}: its file system shows a private file with mode {mode:04o}. Mount it so that only the owner can read files, or create a key on another file system with `aspen-node keygen --out FILE`, and name it in secret_key_file (for `aspen connect`, in --key-file)",
         dir.display()
     )]
     FixedModes {
-        /// The directory.
         dir: PathBuf,
         /// The permissions that the file got.
         mode: u32,
@@ -62,7 +55,6 @@ pub enum IdentityError {
     /// A new key cannot be written.
     #[error("cannot write the secret key file {}: {source}. Check the directory, its owner and free space", path.display())]
     Write {
-        /// The file.
         path: PathBuf,
         /// The operating system's error.
         source: io::Error,

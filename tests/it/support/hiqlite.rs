@@ -11,7 +11,6 @@ use super::node::{Node, free_tcp_port};
 
 /// Where an embedded node's API listens, for clients of it.
 pub struct Embedded {
-    /// The node.
     pub node: Node,
     /// Its API.
     pub api_addr: SocketAddr,

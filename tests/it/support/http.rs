@@ -11,11 +11,9 @@ use super::{PATIENCE, wait_until};
 /// What came back.
 #[derive(Debug)]
 pub struct Answer {
-    /// The status.
     pub status: u16,
     /// Everything in front of the body.
     pub head: String,
-    /// The body.
     pub body: String,
 }
 

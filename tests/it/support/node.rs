@@ -19,7 +19,6 @@ use crate::support::programs;
 
 /// One node: its data directory, and its process while it runs.
 pub struct Node {
-    /// Its id.
     pub id: u64,
     /// Its data directory.
     pub dir: PathBuf,

@@ -22,7 +22,6 @@ impl AspenRouter {
         self.put(format!("key-{number:06}"), format!("value-{number}"))
     }
 
-    /// A put.
     pub fn put(&self, key: impl Into<String>, value: impl Into<Vec<u8>>) -> Proposal {
         let (key, value) = (Bytes::from(key.into()), Bytes::from(value.into()));
         encode_request(&Request::put(key, value)).expect("a command")

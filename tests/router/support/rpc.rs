@@ -54,14 +54,12 @@ pub enum Message {
         vote: Vote,
         /// The entry in front of the first.
         prev: Option<LogId>,
-        /// The entries.
         entries: Vec<LogId>,
     },
     /// A request for a vote.
     Vote(VoteRequest<TypeConfig>),
     /// A question whether a vote would be given.
     PreVote(VoteRequest<TypeConfig>),
-    /// A snapshot.
     Snapshot {
         /// The leader's vote.
         vote: Vote,
@@ -77,7 +75,6 @@ pub enum Message {
 }
 
 impl Rpc {
-    /// Its kind.
     pub fn kind(&self) -> RpcKind {
         match &self.message {
             Message::Append { heartbeat: true, .. } => RpcKind::Heartbeat,

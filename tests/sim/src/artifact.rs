@@ -32,7 +32,6 @@ pub struct SimulationArtifact {
     pub format: u32,
     /// The scenario's name.
     pub scenario: String,
-    /// The seed.
     pub seed: u64,
     /// How it ended.
     pub status: Status,

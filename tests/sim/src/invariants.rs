@@ -49,36 +49,27 @@ pub enum Event<'a> {
         durable: Option<u64>,
     },
     /// A node told Raft that its vote is on disk.
-    VoteSaved {
-        /// The node.
-        node: NodeId,
-        /// Its vote.
-        vote: Vote,
-    },
+    VoteSaved { node: NodeId, vote: Vote },
     /// A node's log took entries.
     Appended {
-        /// The node.
         node: NodeId,
         /// What it took.
         entries: &'a [Entry],
     },
     /// A node's log was cut back.
     Truncated {
-        /// The node.
         node: NodeId,
         /// The last entry that stays.
         last: Option<LogId>,
     },
     /// A node's log forgot its beginning.
     Purged {
-        /// The node.
         node: NodeId,
         /// The last entry that went.
         to: LogId,
     },
     /// A snapshot has arrived and is about to be installed.
     SnapshotArrived {
-        /// The node.
         node: NodeId,
         /// What it is a snapshot of.
         meta: &'a SnapshotMeta,
@@ -98,7 +89,6 @@ pub enum Event<'a> {
     Looked(&'a [View]),
     /// All of a node's state was read.
     Digested {
-        /// The node.
         node: NodeId,
         /// What it came to.
         digest: &'a StateDigest,
@@ -117,20 +107,17 @@ pub enum Event<'a> {
 /// What a process found on its disk.
 #[derive(Clone, Debug)]
 pub struct Found {
-    /// Its vote.
     pub vote: Option<Vote>,
     /// The last entry that was purged from its log.
     pub purged: Option<LogId>,
     /// The entries of its log.
     pub entries: Vec<Entry>,
-    /// The state.
     pub state: StateDigest,
 }
 
 /// A running node as it is right now.
 #[derive(Clone, Debug)]
 pub struct View {
-    /// The node.
     pub node: NodeId,
     /// Which of its processes.
     pub life: u64,

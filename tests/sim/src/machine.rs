@@ -117,11 +117,9 @@ pub struct Running {
     pub life: u64,
     /// Its end of the network.
     pub station: Arc<Station>,
-    /// Its Raft.
     pub raft: RaftHandle,
     /// Operations on the cluster.
     pub cluster: Arc<RaftCluster>,
-    /// Its services.
     pub services: Services,
     /// Its state.
     pub reader: StateReader,
@@ -167,7 +165,6 @@ impl Machine {
         self.host.as_ref()
     }
 
-    /// Its disk.
     pub fn disk(&self) -> SimulatedDisk {
         lock(&self.disk).clone()
     }

@@ -29,7 +29,6 @@ pub const ASSERTION: &str = "assertion";
 pub struct Report {
     /// The scenario's name.
     pub scenario: &'static str,
-    /// The seed.
     pub seed: u64,
     /// The settings; absent if the run did not get that far.
     pub settings: Option<Settings>,

@@ -88,7 +88,6 @@ impl World {
         lock(&self.0.figures).clone()
     }
 
-    /// The trace.
     pub fn trace(&self) -> MutexGuard<'_, Trace> {
         lock(&self.0.trace)
     }

@@ -37,7 +37,6 @@ impl Namespace {
         Ok(Self { name })
     }
 
-    /// Its name.
     pub fn name(&self) -> &str {
         &self.name
     }

@@ -13,7 +13,6 @@ use super::{Event, View};
 /// A log entry: its id, and what it holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mark {
-    /// Its id.
     pub id: LogId,
     /// Hash of what it holds.
     pub hash: u64,

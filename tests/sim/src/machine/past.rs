@@ -40,9 +40,7 @@ pub enum Past {
 /// The file that a start finds corrupt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Corruption {
-    /// The state.
     State,
-    /// The log.
     Log,
     /// The metadata, so that the directory's ID and cluster are unknown.
     Metadata,

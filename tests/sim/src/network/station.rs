@@ -90,7 +90,6 @@ pub struct Station {
     pub address: Address,
     /// Its node.
     pub id: NodeId,
-    /// Its key.
     pub key: PublicKey,
     /// The number of the process.
     pub life: u64,
