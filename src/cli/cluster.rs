@@ -6,7 +6,8 @@ use std::net::{IpAddr, SocketAddr};
 use aspen_client::{Address, ClientError, KnownClusters, KvClient, printable};
 use aspen_model::duration::human_ms;
 use aspen_model::{
-    ClusterStatus, Member, MembershipChange, MembershipChanged, NodeId, NodeState, RangeRequest, Role,
+    CLAUSE_SEPARATOR, ClusterStatus, Member, MembershipChange, MembershipChanged, NodeId, NodeState,
+    RangeRequest, Role,
 };
 
 use super::args::{MemberCommand, MemberRef};
@@ -34,7 +35,8 @@ pub(super) async fn status(
         // If there is no leader and some members are unreachable, the warning about those members already explains why there is
         // no leader. In that case, print only the status text's first clause at the top, and move the rest below the table.
         let is_explained = lost.is_some() && status.state == NodeState::NoLeader;
-        let (headline, remarks) = detail.split_once("; ").filter(|_| is_explained).unwrap_or((&detail, ""));
+        let (headline, remarks) =
+            detail.split_once(CLAUSE_SEPARATOR).filter(|_| is_explained).unwrap_or((&detail, ""));
         print_state(terminal, status, headline)?;
         if let Some(lost) = lost {
             lost.print(terminal, reach)?;
